@@ -26,8 +26,8 @@ from bench import chaos_checks
 from bench.chaos_plan import Plan, Submission, plan
 from bench.chaos_world import Unreachable, Watcher, World, until
 from bench.result import Result
-from tests.support.own_engine import own_engine
-from tests.support.services import free_port, postgres_cluster
+from tests.support.own_engine import run_own_engine
+from tests.support.services import find_free_port, run_postgres
 
 SEED = 1
 # The bar is for a quiet machine: how long a busy one takes to start 50 containers anew says nothing of what is lost.
@@ -124,11 +124,11 @@ def storm(made: Plan, said: Callable[[str], None]) -> Report:
     folder = Path(tempfile.mkdtemp(prefix="dms-chaos-"))
     try:
         (folder / "engine").mkdir()
-        database = postgres_cluster() if made.processes > 1 else nullcontext("")
-        with own_engine(folder / "engine") as engine, database as url:
+        database = run_postgres() if made.processes > 1 else nullcontext("")
+        with run_own_engine(folder / "engine") as engine, database as url:
             settings = dict.fromkeys(("DMS_WEB_PROCESSES", "DMS_WORKER_PROCESSES"), str(made.processes))
             settings |= {"DATABASE_URL": url} if url else {}
-            world = World(folder / "home", engine, free_port(), said, settings)
+            world = World(folder / "home", engine, find_free_port(), said, settings)
             world.up()
             try:
                 world.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")

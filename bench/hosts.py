@@ -30,7 +30,7 @@ from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from workers.p2p.control import HostControlClient
 from workers.p2p.loop import main
 from workers.p2p.loop.host import build_host, silence_library_logs
@@ -157,7 +157,9 @@ class Sites:
         """Return a host that is up."""
         seed, number = secrets.token_bytes(32), len(self.all)
         site = Site(number, self.folder, PrivateKey(KeyType.Ed25519, seed))
-        site.plan = HostSettings(seed, (f"/ip4/127.0.0.1/tcp/{free_port()}",), bootstrap=tuple(bootstrap))
+        site.plan = HostSettings(
+            seed, (f"/ip4/127.0.0.1/tcp/{find_free_port()}",), bootstrap=tuple(bootstrap)
+        )
         self.all.append(site)
         await self.start(site)
         return site
@@ -239,7 +241,7 @@ async def bare(count: int, neighbours: int) -> AsyncIterator[list[Any]]:
     async with AsyncExitStack() as stack:
         hosts: list[Any] = []
         for _ in range(count):
-            where = f"/ip4/127.0.0.1/tcp/{free_port()}"
+            where = f"/ip4/127.0.0.1/tcp/{find_free_port()}"
             parts = build_host(HostSettings(secrets.token_bytes(32), (where,)))
             network = parts.host.get_network()
             # Our own part does not run here, and would have whoever connects wait for it.

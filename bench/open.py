@@ -28,8 +28,8 @@ from websockets.typing import Origin
 from bench import travel
 from bench.result import Result
 from bench.site import BenchSite
-from tests.support.services import free_port
-from tests.support.web_service import web_layer
+from tests.support.services import find_free_port
+from tests.support.web_service import make_web_layer
 from workers.images.base_files import list_shared_libraries
 
 FILE_MIB, ROUNDS, ASKED, NOTEBOOKS = 1024, 5, 200, 200
@@ -53,7 +53,7 @@ START = (
 
 @contextmanager
 def _image() -> Iterator[None]:
-    layer = web_layer()
+    layer = make_web_layer()
     program = Path("/usr/sbin/nginx")
     layer.copy(program, "opt/nginx")
     for library in list_shared_libraries([program]):
@@ -100,7 +100,7 @@ def run() -> list[Result]:
 
 
 def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
-    port = free_port()
+    port = find_free_port()
     (folder / "proxy.conf").write_text(PROXY.format(folder=folder, address=address, port=port))
     floor = subprocess.Popen(["nginx", "-e", f"{folder}/error", "-c", str(folder / "proxy.conf")])
     try:

@@ -25,7 +25,7 @@ from bench.nomad import chosen
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
-from tests.support.services import postgres_cluster
+from tests.support.services import run_postgres
 
 if TYPE_CHECKING:
     from bench.sim.fleet import Fleet
@@ -66,7 +66,7 @@ def run() -> list[Result]:
     measures = {"scale-workers": _compare_workers, "scale-long": _measure_long_array}
     figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""), list(measures))
     # As on a real server. Without it the planner has no statistics, and dead rows stay.
-    with postgres_cluster(autovacuum=True) as url:
+    with run_postgres(autovacuum=True) as url:
         os.environ["DATABASE_URL"] = url
         return [result for figure in figures for result in measures[figure]()]
 

@@ -31,7 +31,7 @@ from bench.turns import in_turns
 from capabilities.config.numbers import NUMBERS
 from tests.support import versions
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 
 ROUNDS, UPDATES, PER_S = 5, 10, 50
 OTHERS = ("db", "cache", "queue")
@@ -118,7 +118,7 @@ def _composed(folder: Path) -> Iterator[Project]:
         ]
         return subprocess.run(command, check=True, capture_output=True, text=True, timeout=300).stdout
 
-    project = Project(folder, free_port(), lambda: compose("up", "-d"))
+    project = Project(folder, find_free_port(), lambda: compose("up", "-d"))
     project.write()
     try:
         project.up()
@@ -130,7 +130,9 @@ def _composed(folder: Path) -> Iterator[Project]:
 @contextmanager
 def _applied(site: BenchSite, folder: Path) -> Iterator[Project]:
     file = str(folder / "compose.yaml")
-    project = Project(folder, free_port(), lambda: site.cli("apply", "-f", file, "--name", "bench", "--wait"))
+    project = Project(
+        folder, find_free_port(), lambda: site.cli("apply", "-f", file, "--name", "bench", "--wait")
+    )
     project.write()
     try:
         project.up()
@@ -183,7 +185,7 @@ def _rest(deployment: str) -> None:
 def run() -> list[Result]:
     """Start the five services on both sides, and change them in turns."""
     with closing(docker.from_env(timeout=300)) as engine:
-        versions.image(engine)
+        versions.ensure_image(engine)
     with (
         tempfile.TemporaryDirectory(prefix="dms-bench-update-") as name,
         BenchSite(Path(name) / "home") as site,

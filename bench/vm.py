@@ -133,7 +133,7 @@ def run() -> list[Result]:
     home = Path(tempfile.mkdtemp(prefix="dms-bench-"))
     folder = Path(tempfile.mkdtemp(prefix="dms-guest-"))
     try:
-        guest.make(folder)
+        guest.write_guest_files(folder)
         with BenchSite(home) as site:
             site.cli("onboard", "--cpu", "2", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
             guests = Guests(site, folder)

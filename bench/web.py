@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from bench.result import Result
 from bench.site import BenchSite
-from tests.support.services import postgres_cluster
+from tests.support.services import run_postgres
 
 PATH = "/api/v1/deployments/"
 DEPLOYMENTS = 1_000
@@ -28,7 +28,7 @@ WARM_S, MEASURED_S = 2.0, 6.0
 def run() -> list[Result]:
     """Measure both in turns, and return the best rate of each."""
     rates: dict[int, list[float]] = {1: [], 2: []}
-    with postgres_cluster() as url:
+    with run_postgres() as url:
         os.environ["DATABASE_URL"] = url
         _fill()
         for processes in [*rates] * TURNS:

@@ -22,7 +22,7 @@ import pytest
 
 from tests.support import engine, migrated, services
 from tests.support.endpoint_guard import no_endpoint_outside_homes
-from tests.support.examples import examples, tries_all
+from tests.support.examples import count_examples, is_full_run
 from tests.support.home import HOME, on_postgresql
 from tests.support.site import INTERRUPTED
 from tests.support.template_variables import undefined_template_variables
@@ -72,8 +72,8 @@ def pytest_configure(config: pytest.Config) -> None:
     logging.root.manager.loggerDict = LoggerRegistry(logging.root.manager.loggerDict)
     # How long an example takes says how busy the machine is, and nothing of the code.
     # `./dms test` tries the same examples each time, so that it fails for a change and not by chance.
-    fixed = {} if tries_all() else {"derandomize": True, "database": None}
-    hypothesis.settings.register_profile("calm", max_examples=examples(100), deadline=None, **fixed)
+    fixed = {} if is_full_run() else {"derandomize": True, "database": None}
+    hypothesis.settings.register_profile("calm", max_examples=count_examples(100), deadline=None, **fixed)
     hypothesis.settings.load_profile("calm")
     # Otherwise each client reads all certificate authorities, which takes more time than what it asks.
     transport = httpx._transports.default
@@ -81,7 +81,7 @@ def pytest_configure(config: pytest.Config) -> None:
     from django.conf import settings
     from django.test import TransactionTestCase
 
-    from tests.support.emptying import empty
+    from tests.support.emptying import empty_databases
 
     settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
     settings.STORAGES = settings.STORAGES | {
@@ -93,7 +93,7 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.CELERY_BROKER_URL = "memory://"
     # In place, because Django may have read this setting already.
     settings.CACHES["default"] = {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
-    TransactionTestCase._fixture_teardown = empty
+    TransactionTestCase._fixture_teardown = empty_databases
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -182,14 +182,14 @@ def django_db_keepdb(django_db_modify_db_settings: None) -> bool:
     """Let Django take over test databases that were migrated once for all processes."""
     from django.conf import settings
 
-    migrated.django_tables_give(settings.DATABASES)
+    migrated.prepare_test_databases(settings.DATABASES)
     return True
 
 
 @pytest.fixture(scope="session")
 def docker_client() -> Iterator[DockerClient]:
     """A client of the real Docker Engine."""
-    client = engine.client()
+    client = engine.connect_to_engine()
     yield client
     client.close()
 
@@ -199,14 +199,14 @@ def redis_url() -> Iterator[str]:
     """A real Redis on a private unix socket (unix://...)."""
     folder = HOME / "redis"
     folder.mkdir(exist_ok=True)
-    with services.redis_server(folder) as url:
+    with services.run_redis(folder) as url:
         yield url
 
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[str]:
     """A real PostgreSQL cluster of this test process."""
-    with services.postgres_cluster() as url:
+    with services.run_postgres() as url:
         yield url
 
 
@@ -223,5 +223,5 @@ def postgres_spare_url(postgres_server: str) -> str:
 
 
 def _migrated_database(server: str) -> str:
-    template = migrated.postgres_template(server)
-    return services.postgres_database(server, f"dms_{uuid.uuid4().hex}", template)
+    template = migrated.ensure_postgres_template(server)
+    return services.create_postgres_database(server, f"dms_{uuid.uuid4().hex}", template)

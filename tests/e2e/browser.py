@@ -29,7 +29,7 @@ OVERFLOW = """Math.max(
 
 
 @contextmanager
-def chromium(*flags: str) -> Iterator[Browser]:
+def run_chromium(*flags: str) -> Iterator[Browser]:
     """Run the distribution's chromium; containers of other tests come and go without its hearing of it."""
     program = require("chromium")
     with TemporaryDirectory(prefix="dms-browser-") as folder, sync_playwright() as playwright:
@@ -78,7 +78,7 @@ class Visitor:
 
 
 @contextmanager
-def visitor(
+def open_window(
     browser: Browser, site: Site, *, width: int = 1440, theme: str = "light", state: str = ""
 ) -> Iterator[Visitor]:
     """A window of `width` pixels; `state`: the cookies of somebody who is logged in already, as JSON."""
@@ -109,14 +109,14 @@ def log_in(window: Visitor) -> str:
     return json.dumps(window.context.storage_state())
 
 
-def unfold(page: Page, title: str) -> None:
+def unfold_form(page: Page, title: str) -> None:
     """Open the form with this title, which is closed on pages that people visit for something else."""
     form = page.locator("details.card-form", has=page.get_by_role("heading", name=title, exact=True))
     if form.get_attribute("open") is None:
         form.locator("summary").first.click()
 
 
-def shown_deployment(page: Page) -> str:
+def wait_for_deployment_page(page: Page) -> str:
     """Wait for the page of a deployment, and return its id."""
     return str(page.locator("#deployment-head").get_attribute("data-deployment"))
 

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser
 
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
-from tests.e2e.working import free_the_disk, leave_nothing, onboard_when_free
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.e2e.working import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.require import require
 from tests.support.site import Site, running_site
 
-QUICK = {
+QUICK_TIMERS = {
     # Lost terminals are found soon, though not those of a web process that pauses.
     "DMS_EXEC_LOST_S": "12",
     "DMS_EXEC_RECHECK_S": "0.4",
@@ -29,7 +29,7 @@ QUICK = {
 def shared_site() -> Iterator[Site]:
     """A running site. To start one takes as much processor time as ten tests."""
     require("docker")
-    with running_site(QUICK) as running:
+    with running_site(QUICK_TIMERS) as running:
         yield running
 
 
@@ -41,27 +41,27 @@ def site(shared_site: Site) -> Iterator[Site]:
     """
     onboard_when_free(shared_site)
     yield shared_site
-    leave_nothing(shared_site)
+    remove_all_work(shared_site)
     free_the_disk(shared_site)
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """The distribution's chromium."""
-    with chromium() as running:
+    with run_chromium() as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def cookies(site: Site, browser: Browser) -> str:
     """Somebody is logged in."""
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         return log_in(window)
 
 
 @pytest.fixture
 def window(site: Site, browser: Browser, cookies: str) -> Iterator[Visitor]:
     """A window that has nothing to complain about in the end."""
-    with visitor(browser, site, state=cookies) as opened:
+    with open_window(browser, site, state=cookies) as opened:
         yield opened
         assert opened.complaints == []

@@ -16,8 +16,8 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
-from tests.e2e.working import leave_nothing
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
+from tests.e2e.working import remove_all_work
 from tests.support.gpus.machines import GAMING_PC, MACHINES
 from tests.support.gpus.simulation import Simulation
 from tests.support.home import HOME
@@ -65,9 +65,9 @@ def main(folder: Path) -> None:
         lab.up("--port", "0", "--name", "physics-lab")
         own.up("--port", "0", "--name", "kims-desk")
         # Containers outlive their site.
-        stack.callback(leave_nothing, lab)
-        browser = stack.enter_context(chromium())
-        admin = stack.enter_context(visitor(browser, lab))
+        stack.callback(remove_all_work, lab)
+        browser = stack.enter_context(run_chromium())
+        admin = stack.enter_context(open_window(browser, lab))
         log_in(admin)
         link = run_a_machine(admin, folder)
         work_on_it(browser, lab, link, folder)
@@ -75,7 +75,7 @@ def main(folder: Path) -> None:
         lab.cli("deploy", "-f", "-", "--wait", stdin=TRAINING)
         wait_for(lambda: used(admin), timeout_s=30, what="a sample", every_s=1)
         keep(admin, folder, "usage")
-    with run_busy_pool() as lab, chromium() as browser, visitor(browser, lab) as admin:
+    with run_busy_pool() as lab, run_chromium() as browser, open_window(browser, lab) as admin:
         log_in(admin)
         photograph_pool(admin, folder)
 
@@ -97,7 +97,7 @@ def run_busy_pool() -> Iterator[Site]:
             start_and_offer(sites[-1], name)
         lab, *lenders = sites
         for site in reversed(sites):
-            stack.callback(leave_nothing, site)
+            stack.callback(remove_all_work, site)
         lenders[0].cli("capability", "--price", "1.20 EUR per GPU")
         for lender in lenders:
             lab.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
@@ -164,7 +164,7 @@ def run_a_machine(admin: Visitor, folder: Path) -> str:
 
 def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
     """Accept the invitation and deploy."""
-    with visitor(browser, lab) as kim:
+    with open_window(browser, lab) as kim:
         page = kim.page
         page.goto(link)
         page.get_by_label("Name").fill("kim")
@@ -190,15 +190,15 @@ def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
 def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Path) -> None:
     """Join the lab from a site of one's own, and run something there."""
     page = admin.open("/peers/")
-    unfold(page, "Invite a site")
+    unfold_form(page, "Invite a site")
     page.get_by_label("Name of the other site").fill("kims-desk")
     page.get_by_role("radio", name="Off").check()  # this test has no namespace for an endpoint
     page.get_by_role("button", name="Create a link").click()
     link = page.locator("#invitation-link").inner_text()
-    with visitor(browser, own) as kim:
+    with open_window(browser, own) as kim:
         log_in(kim)
         page = kim.open("/peers/")
-        unfold(page, "Join a site")
+        unfold_form(page, "Join a site")
         page.get_by_label("Invitation link").fill(link)
         page.get_by_role("button", name="Show the invitation").click()
         join = page.get_by_role("button", name="Join", exact=True)

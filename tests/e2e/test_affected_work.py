@@ -38,7 +38,7 @@ def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
             return done.returncode, b"".join(iter(terminal.readline, b"end\r\n")).decode()
 
     onboard_when_free(site)
-    job = world.ensemble({"job": world.allocation()})
+    job = world.make_ensemble({"job": world.make_allocation()})
     site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
     argv = [sys.executable, *affected_work.ARGUMENTS]
     preview = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=120, check=True)

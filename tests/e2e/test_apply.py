@@ -46,7 +46,7 @@ class Project:
 
     def executions(self) -> dict[str, str]:
         """Return the container of each service."""
-        rows = working.info(self.site, self.name)["Allocations"]
+        rows = working.get_deployment_info(self.site, self.name)["Allocations"]
         return {row["name"].partition(".")[2]: row["execution_id"] for row in rows}
 
     def history(self) -> list[str]:
@@ -72,7 +72,7 @@ def project(site: Site, tmp_path: Path) -> Project:
 def test_apply_replaces_only_changed_services_and_rollback_restores_them(
     site: Site, project: Project
 ) -> None:
-    key, before = working.info(site, project.name)["ID"], project.executions()
+    key, before = working.get_deployment_info(site, project.name)["ID"], project.executions()
     assert "nothing has changed" in project.apply("--wait").stderr
 
     shown = project.apply("--dry-run", greeting="two").stdout
@@ -122,9 +122,9 @@ def test_every_bad_version_rolls_back_automatically_with_a_reason(site: Site, pr
         assert words in done.stdout + done.stderr, done
         assert project.executions() == before
     assert project.history() == [*["failed"] * len(bad), "up"]
-    assert working.info(site, project.name)["Status"] == "Running"
-    key = working.info(site, project.name)["ID"]
-    wait_for(lambda: len(working.containers(key)) == 2, what="the removal of the failed containers")
+    assert working.get_deployment_info(site, project.name)["Status"] == "Running"
+    key = working.get_deployment_info(site, project.name)["ID"]
+    wait_for(lambda: len(working.list_containers(key)) == 2, what="the removal of the failed containers")
     working.shut_down(site, key)
 
 

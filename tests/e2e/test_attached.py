@@ -19,7 +19,7 @@ from dmsweb.testbed import release
 from tests.e2e.working import IMAGE
 from tests.integration.test_containers_upgraded import run_release
 from tests.support.flaky_link import run_flaky_link
-from tests.support.releases import V0_5, source_of
+from tests.support.releases import V0_5, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -120,7 +120,7 @@ def test_followed_log_outlasts_a_restart_of_the_site(site: Site) -> None:
 @pytest.mark.timeout(900)
 def test_run_stays_attached_to_a_site_of_release_0_5(tmp_path: Path) -> None:
     require("docker")
-    release.unpack(str(source_of(V0_5)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_5)), source := tmp_path / "release")
     with running_site(start=False) as earlier:
         run_release(earlier, source, "up", "--detach", "--port", "0")
         run_release(earlier, source, "onboard")

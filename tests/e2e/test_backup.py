@@ -22,16 +22,16 @@ from dmsweb.setup.certificate import ensure_certificate
 from dmsweb.site.behaviors import SET
 from tests.e2e.working import (
     IMAGE,
-    containers,
     deploy,
-    ensemble,
+    list_containers,
+    make_ensemble,
     onboard_when_free,
-    reached,
     shut_down,
+    wait_for_status,
 )
-from tests.support.envelopes import Signer, client_of
+from tests.support.envelopes import Signer, make_rest_client
 from tests.support.require import ROOT, require
-from tests.support.services import postgres_cluster, wait_for
+from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site
 from workers.storage.files.store import BundleStore, list_store_folders
 
@@ -50,9 +50,9 @@ def test_backup_of_a_running_site_restores_onto_an_empty_home(tmp_path: Path) ->
     file = tmp_path / "site.dmsbackup"
     with running_site({"DMS_SWEEP_IDLE_S": "5"}) as site:
         onboard_when_free(site)
-        kept = deploy(site, ensemble("echo here; sleep 600"))
-        reached(site, kept, "Running")
-        before, begun = containers(kept), attempts(site, kept)
+        kept = deploy(site, make_ensemble("echo here; sleep 600"))
+        wait_for_status(site, kept, "Running")
+        before, begun = list_containers(kept), attempts(site, kept)
         assert len(begun) == 1
         signer = Signer.of_node(site)
         envelope = signer.envelope("/public/hello", ahead_s=550)
@@ -67,9 +67,9 @@ def test_backup_of_a_running_site_restores_onto_an_empty_home(tmp_path: Path) ->
         unknown = signer.envelope("/public/hello", ahead_s=550)
         assert signer.invoke(unknown) == {"DID": {"uri": signer.did}}
         # What came in meanwhile may still hold every core.
-        late = deploy(site, ensemble("sleep 600"), Queue=True)
-        reached(site, late, "Running")
-        stray = containers(late)
+        late = deploy(site, make_ensemble("sleep 600"), Queue=True)
+        wait_for_status(site, late, "Running")
+        stray = list_containers(late)
         assert site.json("restore", str(file), check=False)["title"] == "site runs"
 
         lose(site)
@@ -77,16 +77,18 @@ def test_backup_of_a_running_site_restores_onto_an_empty_home(tmp_path: Path) ->
         assert restored["did"] == answer["did"]
         assert site.json("key", "ledger-alias", "list")["items"] == [{"alias": "work", "account": 3}]
         site.up()
-        reached(site, kept, "Running")
-        assert containers(kept) == before
+        wait_for_status(site, kept, "Running")
+        assert list_containers(kept) == before
         assert attempts(site, kept) == begun
-        wait_for(lambda: not containers(late), timeout_s=90, what=f"the end of {stray}, which no row knows")
+        wait_for(
+            lambda: not list_containers(late), timeout_s=90, what=f"the end of {stray}, which no row knows"
+        )
         signer.token = site.token
         for old in (envelope, unknown):
             said = str(signer.invoke(old)["type"]).rpartition(":")[2]
             assert said in {"message_replayed", "message_before_restore"}
         shut_down(site, kept)
-        assert containers(kept) == []
+        assert list_containers(kept) == []
 
 
 def test_restored_site_decrypts_the_secrets_of_its_stored_settings(tmp_path: Path) -> None:
@@ -248,12 +250,12 @@ def test_restore_obstacles_are_reported_and_nothing_changes(tmp_path: Path) -> N
 def test_postgresql_site_is_backed_up_and_restored_through_a_pipe(tmp_path: Path) -> None:
     require("pg_dump")
     require("docker")
-    with postgres_cluster() as url, running_site({"DATABASE_URL": url}) as site:
+    with run_postgres() as url, running_site({"DATABASE_URL": url}) as site:
         did = site.json("status")["did"]
         site.cli("user", "add", "kim")
         # A deployment and its version refer to each other, so neither table can be restored first.
         onboard_when_free(site)
-        ended = deploy(site, ensemble("sleep 600"))
+        ended = deploy(site, make_ensemble("sleep 600"))
         shut_down(site, ended)
         source = site.json("show", ended)["source"]
         file = tmp_path / "site.dmsbackup"
@@ -270,7 +272,7 @@ def test_postgresql_site_is_backed_up_and_restored_through_a_pipe(tmp_path: Path
 
 def key_of(site: Site, deployment: str) -> str:
     """Return the key of the deployment's only allocation."""
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         (found,) = (
             http.get("/allocations/", params={"deployment": deployment}).raise_for_status().json()["items"]
         )
@@ -280,7 +282,7 @@ def key_of(site: Site, deployment: str) -> str:
 def attempts(site: Site, deployment: str) -> list[dict[str, Any]]:
     """Return the attempts of the deployment's only allocation."""
     key = key_of(site, deployment)
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         found: list[dict[str, Any]] = (
             http.get(f"/allocations/{key}/attempts/").raise_for_status().json()["items"]
         )
@@ -303,7 +305,7 @@ class busy:  # noqa: N801 - used like a function
 
     def _write(self) -> None:
         while not self.over.is_set():
-            deploy(self.site, ensemble("true", kind="task", executor="process"))
+            deploy(self.site, make_ensemble("true", kind="task", executor="process"))
             self.made += 1
 
     def __enter__(self) -> None:

@@ -15,7 +15,7 @@ import pytest
 from bench.compose.base import install_packages
 from tests.support.builds import copy_debian_root
 from tests.support.require import ROOT, require
-from tests.support.wheel import listed_versions, locked_versions, wheel_build
+from tests.support.wheel import build_wheel, parse_pip_list, read_locked_versions
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -93,11 +93,11 @@ def _demo(bare: Bare, user: str, home: str) -> None:
 
 
 def test_root_installs_the_wheel_with_the_tested_versions(bare: Bare) -> None:
-    wheel = wheel_build(bare.root / "srv")
+    wheel = build_wheel(bare.root / "srv")
     home = "/root/Zoë B"
     bare.run("root", home, "pipx", "install", f"dmsweb[locked] @ file:///srv/{wheel.name}", online=True)
-    versions = listed_versions(bare.run("root", home, "pipx", "runpip", "dmsweb", "list", "--format", "json"))
-    assert locked_versions("requirements.txt").items() <= versions.items()
+    versions = parse_pip_list(bare.run("root", home, "pipx", "runpip", "dmsweb", "list", "--format", "json"))
+    assert read_locked_versions("requirements.txt").items() <= versions.items()
     _demo(bare, "root", home)
 
 

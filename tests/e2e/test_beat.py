@@ -16,8 +16,8 @@ from redis import Redis
 from dmsweb.home import Home
 from dmsweb.launch.broker import build_embedded_broker_url
 from node.periodic.lease import KEY
-from tests.e2e.working import column, process, replaced
-from tests.support.services import postgres_cluster, wait_for
+from tests.e2e.working import get_process, query_column, wait_for_replacement
+from tests.support.services import run_postgres, wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.runtime.schedule import BEAT_SCHEDULE
 
@@ -45,30 +45,31 @@ def sweeps_go_on(site: Site) -> None:
     """Wait for two more runs: a worker that starts sends itself one."""
     query = "SELECT last_run_at FROM node_periodictask WHERE name = 'sites'"
     seen: set[str] = set()
-    wait_for(lambda: seen.update(column(site, query)) or len(seen) > 2, timeout_s=60, what="sweeps")
+    wait_for(lambda: seen.update(query_column(site, query)) or len(seen) > 2, timeout_s=60, what="sweeps")
 
 
 def test_a_worker_that_starts_runs_every_periodic_task_at_once(site: Site) -> None:
     query = "SELECT name FROM node_periodictask WHERE last_run_at IS NOT NULL AND error = ''"
     wait_for(
-        lambda: set(column(site, query)) == set(BEAT_SCHEDULE), what="a run of each, also the hourly ones"
+        lambda: set(query_column(site, query)) == set(BEAT_SCHEDULE),
+        what="a run of each, also the hourly ones",
     )
 
 
 def test_the_supervisor_replaces_a_beat_that_was_killed(site: Site) -> None:
     first = wait_for(lambda: sender(site))
-    assert first == process(site, "worker")["pid"]
+    assert first == get_process(site, "worker")["pid"]
     os.kill(first, signal.SIGKILL)
     wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
     sweeps_go_on(site)
 
 
 def test_beat_of_postgresql_site_is_a_process_that_the_supervisor_replaces() -> None:
-    with postgres_cluster() as url, running_site({"DMS_P2P": "off", "DATABASE_URL": url}) as site:
-        first, worker = wait_for(lambda: sender(site)), process(site, "worker")["pid"]
+    with run_postgres() as url, running_site({"DMS_P2P": "off", "DATABASE_URL": url}) as site:
+        first, worker = wait_for(lambda: sender(site)), get_process(site, "worker")["pid"]
         assert psutil.Process(first).ppid() == worker
         os.kill(first, signal.SIGKILL)
-        replaced(site, "worker", worker)
+        wait_for_replacement(site, "worker", worker)
         assert "beat has ended" in site.log("worker")
         wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
 

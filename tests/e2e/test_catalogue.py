@@ -6,10 +6,10 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, shown_deployment
-from tests.e2e.working import reached
+from tests.e2e.browser import Visitor, wait_for_deployment_page
+from tests.e2e.working import wait_for_status
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
-from tests.support.git_server import serving
+from tests.support.git_server import serve_repositories
 from tests.support.require import require
 
 
@@ -19,7 +19,7 @@ def test_app_keeps_its_password_and_address_when_updated_to_a_newer_commit(
     require("docker")
     site = window.site
     commit(tmp_path / "apps", FILES)
-    with serving(tmp_path) as server:
+    with serve_repositories(tmp_path) as server:
         page = window.open("/deployments/new/")
         page.locator("#more-templates > summary").click()
         page.get_by_role("link", name="All apps").click()
@@ -36,7 +36,7 @@ def test_app_keeps_its_password_and_address_when_updated_to_a_newer_commit(
         assert window.violations() == []
         url = page.locator("#summary dt:text-is('Address') + dd").inner_text()
         page.get_by_role("button", name="Deploy", exact=True).click()
-        reached(site, shown_deployment(page), "Running")
+        wait_for_status(site, wait_for_deployment_page(page), "Running")
         login = page.locator("#logins output")
         page.context.grant_permissions(["clipboard-read", "clipboard-write"])
         page.get_by_role("button", name="Copy PASSWORD_ADMIN").click()

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.working import IMAGE, call, deploy, ensemble, info, reached, shut_down
+from tests.e2e.working import (
+    IMAGE,
+    call,
+    deploy,
+    get_deployment_info,
+    make_ensemble,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.services import wait_for
 
 SMALL = ("--cpu", "0.2", "--ram", "64MiB")
@@ -18,7 +26,7 @@ def submit(site, name, script, *options):
 
 
 def gated(site, name):
-    reached(site, key := submit(site, name, GATED, "--results", "/out"), "Running")
+    wait_for_status(site, key := submit(site, name, GATED, "--results", "/out"), "Running")
     return key
 
 
@@ -41,16 +49,19 @@ def test_waiting_work_reserves_nothing_outlasts_its_deadline_and_gets_the_result
     second = submit(
         site, "second", "cat /in/out/a; touch /in/out/b || echo read-only", "--after", "first:/in"
     )
-    third = deploy(site, ensemble("true", kind="task"), After=[{"Name": "second"}])
+    third = deploy(site, make_ensemble("true", kind="task"), After=[{"Name": "second"}])
     assert reason(site, second) == "it waits until first has succeeded"
     assert "Waiting" in site.cli("show", "second").stdout
-    assert (site.json("resources")["allocated"], info(site, second)["Allocations"]) == (held, [])
+    assert (site.json("resources")["allocated"], get_deployment_info(site, second)["Allocations"]) == (
+        held,
+        [],
+    )
     before = site.read(f"/deployments/{second}/")["deadline_at"]
 
     let_end(site, first, 0)
-    reached(site, first, "Completed")
+    wait_for_status(site, first, "Completed")
     call(site, "delete", ID=first)  # as `run --rm` does
-    reached(site, third, "Completed")
+    wait_for_status(site, third, "Completed")
     assert site.cli("logs", second, "--stream", "stdout", "--raw").stdout.split() == ["made", "read-only"]
     assert site.read(f"/deployments/{second}/")["deadline_at"] > before
 
@@ -61,8 +72,8 @@ def test_failure_ends_the_chain_except_jobs_that_wait_for_any_outcome(site):
     last = submit(site, "last", "true", "--after", "sweep")
     tidy = submit(site, "tidy", "grep made /in/out/a", "--after-end", "fails:/in")
     let_end(site, first, 3)
-    reached(site, tidy, "Completed")
-    reached(site, last, "Failed")
+    wait_for_status(site, tidy, "Completed")
+    wait_for_status(site, last, "Failed")
     assert reason(site, last) == "it cannot start: sweep has failed"
     assert array(site, "sweep")["Reason"] == "it cannot start: fails has failed"
 
@@ -73,7 +84,7 @@ def test_stopped_dependent_job_waits_again_after_a_start(site):
     shut_down(site, second)
     assert "starting main" in site.cli("start", second).stdout
     wait_for(lambda: "slow" in reason(site, second), what="its reason", timeout_s=60)
-    assert info(site, second)["Allocations"] == []
+    assert get_deployment_info(site, second)["Allocations"] == []
     let_end(site, first, 0)
     wait_for(
         lambda: site.read(f"/deployments/{second}/")["outcome"] == "completed", what="its end", timeout_s=60
@@ -82,7 +93,7 @@ def test_stopped_dependent_job_waits_again_after_a_start(site):
 
 @pytest.fixture(scope="module")
 def service(site):
-    key = deploy(site, ensemble("sleep 600"), Name="serves")
+    key = deploy(site, make_ensemble("sleep 600"), Name="serves")
     waiter = submit(site, "behind", "true", "--after-end", "serves")
     yield key
     shut_down(site, waiter, key)
@@ -114,7 +125,7 @@ def test_access_to_results_is_checked_when_they_are_copied(site):
     hers = submit(site, "hers", "cat /in/out/a", *asks)
     site.cli("share", first, "eve", "--stop")
     let_end(site, first, 0)
-    assert reached(site, hers, "Failed")["Allocations"] == []
+    assert wait_for_status(site, hers, "Failed")["Allocations"] == []
     assert "does not share it" in reason(site, hers)
 
 

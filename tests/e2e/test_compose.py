@@ -13,10 +13,16 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from tests.e2e.test_examples import allocations, answered, log_of, public_port, settled
-from tests.e2e.working import built_image, shut_down
+from tests.e2e.test_examples import (
+    get_allocations,
+    get_public_port,
+    read_log,
+    wait_for_allocation_end,
+    wait_for_page,
+)
+from tests.e2e.working import shut_down, wait_for_built_image
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
 ONCE_AND_INSIDE = """
@@ -58,14 +64,14 @@ def test_shop_example_is_translated_deployed_and_serves_requests(onboarded: Site
     shown = onboarded.json("show", answer["id"])
     try:
         assert answer["status"] == "Running", (answer, [event["text"] for event in shown["events"]])
-        found = allocations(shown)
+        found = get_allocations(shown)
         assert set(found) == {"web", "database", "cache", "worker", "migrate"}
         # Running says that the web server's start has come, and that waits for the end of this.
         assert (found["migrate"]["type"], found["migrate"]["status"]) == ("task", "completed")
         assert moment(shown, "migrate completed") < moment(shown, "web started")
-        assert answered(public_port(found["web"]), "/") == "hello from cache\n"
+        assert wait_for_page(get_public_port(found["web"]), "/") == "hello from cache\n"
         wait_for(
-            lambda: "worked" in log_of(onboarded, shown, "worker"),
+            lambda: "worked" in read_log(onboarded, shown, "worker"),
             timeout_s=60,
             what="the worker's first line",
         )
@@ -76,7 +82,7 @@ def test_shop_example_is_translated_deployed_and_serves_requests(onboarded: Site
 def test_completed_service_is_not_restarted_and_port_binds_the_given_address(
     onboarded: Site, tmp_path: Path
 ) -> None:
-    port = free_port()
+    port = find_free_port()
     compose, out = tmp_path / "compose.yml", tmp_path / "once.yaml"
     compose.write_text(ONCE_AND_INSIDE.format(port=port))
     onboarded.cli("translate", str(compose), "-o", str(out))
@@ -85,15 +91,15 @@ def test_completed_service_is_not_restarted_and_port_binds_the_given_address(
     assert answer["volumes"] == [{"name": "once_rows", "exists": False, "similar": ""}]
     assert "volume once_rows is new" in done.stderr
     try:
-        seed = settled(onboarded, answer["id"], "seed")
+        seed = wait_for_allocation_end(onboarded, answer["id"], "seed")
         assert seed["status"] == "completed"
-        assert answered(port, "/") == "hi\n"
+        assert wait_for_page(port, "/") == "hi\n"
         # 127.0.0.2 is this machine, too: what listens on every address answers there.
         with pytest.raises(OSError), socket.create_connection(("127.0.0.2", port), timeout=5):
             pass
         shown = onboarded.json("show", answer["id"])
         assert (shown["status"], seed["attempt"]) == ("Running", 1)
-        assert log_of(onboarded, shown, "seed").strip() == "1"
+        assert read_log(onboarded, shown, "seed").strip() == "1"
     finally:
         onboarded.cli("shutdown", answer["id"], "--wait", check=False)
 
@@ -128,7 +134,7 @@ volumes: {{programs: {{}}}}
 def test_compose_file_in_the_folder_is_deployed_with_its_neighbouring_files(
     onboarded: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    port = free_port()
+    port = find_free_port()
     for name, text in (
         ("compose.yaml", BESIDE.format(port=port)),
         ("pages/sub/x.txt", "from the page\n"),
@@ -139,17 +145,17 @@ def test_compose_file_in_the_folder_is_deployed_with_its_neighbouring_files(
     monkeypatch.chdir(tmp_path)
     answer = onboarded.json("deploy", "--name", "beside", "--wait")
     assert [item["path"] for item in answer["warnings"]] == ["services.asks_it", "services.asks_it.links"]
-    assert answered(port, "/sub/x.txt") == "from the page\n"
+    assert wait_for_page(port, "/sub/x.txt") == "from the page\n"
     shown = onboarded.json("show", answer["id"])
-    wait_for(lambda: "a secret" in log_of(onboarded, shown, "asks-it"), what="the log")
-    assert log_of(onboarded, shown, "asks-it") == "from the page\na secret\n"
+    wait_for(lambda: "a secret" in read_log(onboarded, shown, "asks-it"), what="the log")
+    assert read_log(onboarded, shown, "asks-it") == "from the page\na secret\n"
     shut_down(onboarded, answer["id"])
     shown = onboarded.json("show", answer["id"])
     events = [event["text"] for event in shown["events"]]
     assert any("hangs was killed, because it did not end within 1 s" in text for text in events)
     (hangs,) = [row for row in shown["allocations"] if row["name"].endswith(".hangs")]
     assert (hangs["status"], hangs["reason"], hangs["exit_code"]) == ("terminated", "killed", 137)
-    assert log_of(onboarded, shown, "saves") == "up\nsaved\n"
+    assert read_log(onboarded, shown, "saves") == "up\nsaved\n"
 
 
 FOLDERS = """
@@ -180,7 +186,7 @@ def test_folders_upload_in_chunks_and_changes_made_by_the_service_are_kept(
         done = onboarded.cli("deploy", "--name", "folders", "--wait", "--json")
         key = json.loads(done.stdout)["id"]
         shown, files = onboarded.json("show", key), f"{first}\n{digest}  /www/ë\në\n"
-        wait_for(lambda: log_of(onboarded, shown, "web") == files, what="the files")
+        wait_for(lambda: read_log(onboarded, shown, "web") == files, what="the files")
         onboarded.cli("shutdown", key, "--wait")
         return done.stderr
 
@@ -225,7 +231,7 @@ def test_an_image_is_built_where_it_runs_and_its_log_shows_that(
 
     def said(key: str) -> dict[str, str]:
         shown = onboarded.json("show", key)
-        return {name: log_of(onboarded, shown, name) for name in allocations(shown)}
+        return {name: read_log(onboarded, shown, name) for name in get_allocations(shown)}
 
     def building() -> str:
         return next((name for name, text in said(key).items() if "begun\n" in text), "")
@@ -240,7 +246,7 @@ def test_an_image_is_built_where_it_runs_and_its_log_shows_that(
         assert "step 4 of 4: RUN echo begun" in followed.result().stdout
     key = deployed(0, "--wait")
     try:
-        assert settled(onboarded, key, "once")["status"] == "completed"
+        assert wait_for_allocation_end(onboarded, key, "once")["status"] == "completed"
         # Only one of them has built the image.
         texts = said(key).values()
         assert sorted(text.count("begun\n") for text in texts) == [0, 1]
@@ -248,7 +254,7 @@ def test_an_image_is_built_where_it_runs_and_its_log_shows_that(
     finally:
         shut_down(onboarded, key)
     # The stopped containers keep their image until the deployment is deleted.
-    image = built_image(onboarded, "dms-build.local/web")
+    image = wait_for_built_image(onboarded, "dms-build.local/web")
     assert "is used by" in onboarded.cli("image", "delete", image["Name"], check=False).stderr
     onboarded.ask("/dms/node/deployment/delete", ID=key)
     onboarded.ask("/dms/node/image/delete", Name=image["Name"])
@@ -282,7 +288,7 @@ DOTENV = 'ROOT=/srv\nPLACE=${ROOT}/rows\nKEY="begin\nend"\n'
 
 
 def test_ports_and_health_checks_behave_as_with_compose(onboarded: Site, tmp_path: Path) -> None:
-    port = free_port()
+    port = find_free_port()
     (tmp_path / "docker-compose.yml").write_text(AS_PEOPLE_EXPECT.format(port=port))
     (tmp_path / ".env").write_text(DOTENV)
     answer = onboarded.json(
@@ -292,13 +298,15 @@ def test_ports_and_health_checks_behave_as_with_compose(onboarded: Site, tmp_pat
         shown = onboarded.json("show", answer["id"])
 
         def says(name: str, text: str) -> None:
-            wait_for(lambda: log_of(onboarded, shown, name) == text, timeout_s=60, what=f"the log of {name}")
+            wait_for(
+                lambda: read_log(onboarded, shown, name) == text, timeout_s=60, what=f"the log of {name}"
+            )
 
         says("large", "exit 0\n")
         says("trainer", "exit 0\n")
         says("names", "/srv/rows\nbegin\nend\n")
-        assert [item["public"] for item in allocations(shown)["names"]["ports"]] == [port, port]
-        assert (allocations(shown)["slow"]["attempt"], allocations(shown)["slow"]["health"]) == (
+        assert [item["public"] for item in get_allocations(shown)["names"]["ports"]] == [port, port]
+        assert (get_allocations(shown)["slow"]["attempt"], get_allocations(shown)["slow"]["health"]) == (
             1,
             "healthy",
         )

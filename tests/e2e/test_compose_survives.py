@@ -17,7 +17,7 @@ import pytest
 from bench.compose import base, images, names
 from tests.support.builds import build_debian_image
 from tests.support.examples import is_soak
-from tests.support.own_engine import OwnEngine, own_engine
+from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -46,7 +46,7 @@ def engine() -> Iterator[OwnEngine]:
     require("shared")
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
     tag = build_debian_image()
-    with own_engine(folder) as made:
+    with run_own_engine(folder) as made:
         packed = subprocess.Popen(["docker", "save", tag], stdout=subprocess.PIPE)
         subprocess.run(["docker", "--host", made.address, "load"], stdin=packed.stdout, check=True)
         assert packed.wait() == 0

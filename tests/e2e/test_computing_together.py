@@ -13,11 +13,11 @@ import pytest
 
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import render_template
-from tests.integration.test_across import peer_of, status, where
+from tests.integration.test_across import get_peer_id, get_placement, get_status
 from tests.support.apps.science import PYTORCH
-from tests.support.programs import PATIENCE_S, image, install, script
+from tests.support.programs import PATIENCE_S, build_image, install, write_script
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, made
+from tests.support.testbed import Bed, create_testbed
 
 pytestmark = pytest.mark.timeout(2400)
 
@@ -80,14 +80,14 @@ services:
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    with made("--nodes", "2", "--nat", "site2") as found:
+    with create_testbed("--nodes", "2", "--nat", "site2") as found:
         yield found
 
 
 def on_both(bed: Bed, tag: str, folder: Path, dockerfile: str) -> None:
     """Build an image, and give it to the engines of both sites."""
     saved = folder.with_suffix(".tar")
-    with image(tag, folder, dockerfile):
+    with build_image(tag, folder, dockerfile):
         subprocess.run(["docker", "save", "--output", saved, tag], check=True, timeout=PATIENCE_S)
     for site in bed.sites:
         load = ["docker", "--host", site.docker, "load", "--input", str(saved)]
@@ -101,10 +101,10 @@ def completed(bed: Bed, file: Path, service: str) -> str:
     key: str = one.json("deploy", "-f", str(file))["id"]
     ending = ("Completed", "Failed")
     with suppress(AssertionError):  # the logs say more
-        wait_for(lambda: status(one, key) in ending, what="its end", timeout_s=400)
+        wait_for(lambda: get_status(one, key) in ending, what="its end", timeout_s=400)
     logs = (one.cli("logs", key, f"{service}-{number}", check=False) for number in (1, 2))
-    assert status(one, key) == "Completed", "".join(done.stdout + done.stderr for done in logs)
-    assert set(where(one, key).values()) == set(map(peer_of, bed.sites))
+    assert get_status(one, key) == "Completed", "".join(done.stdout + done.stderr for done in logs)
+    assert set(get_placement(one, key).values()) == set(map(get_peer_id, bed.sites))
     return key
 
 
@@ -113,7 +113,7 @@ def test_mpi_gathers_from_both_sites(bed: Bed, tmp_path: Path) -> None:
     pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--ignore-installed")
     install(folder, *pip, "--prefix", "prefix", "mpich==5.0.2", "mpi4py==4.1.2")
     for name, text in {"listen": LISTEN, "rsh": RSH, "total.py": MPI_TOTAL}.items():
-        script(folder / name, text)
+        write_script(folder / name, text)
     on_both(bed, "dms-test/mpi:1", folder, MPI_IMAGE)
     file.write_text(MPI_PROJECT)
     key = completed(bed, file, "rank")

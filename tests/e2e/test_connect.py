@@ -18,11 +18,11 @@ from playwright.sync_api import expect
 from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.clients.rules import CLIENT, NETWORK
 from dmsweb.testbed.shell import run_ip_batch, run_program
-from tests.e2e.browser import chromium, open_tab, visitor
+from tests.e2e.browser import open_tab, open_window, run_chromium
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("connect"), pytest.mark.timeout(900)]
 WAIT_S = 120
@@ -32,7 +32,7 @@ WAIT_S = 120
 def bed() -> Iterator[Bed]:
     for program in ("wg", "wireguard_go", "nft", "dnsmasq"):
         require(program)
-    with made("--nodes", "2", "--nat", "site2", "--lans") as two:
+    with create_testbed("--nodes", "2", "--nat", "site2", "--lans") as two:
         yield two
 
 
@@ -188,8 +188,8 @@ def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
     # Without TLS, a browser makes keys only on localhost.
     url = one.url.replace(one.address, "localhost")
     with (
-        chromium(f"--host-resolver-rules=MAP localhost {one.address}") as browser,
-        visitor(browser, one) as window,
+        run_chromium(f"--host-resolver-rules=MAP localhost {one.address}") as browser,
+        open_window(browser, one) as window,
     ):
         page, sent = window.page, []
         page.goto(one.json("user", "login-link")["login_url"].replace(one.url, url))

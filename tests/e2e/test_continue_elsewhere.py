@@ -6,11 +6,11 @@ import pytest
 from playwright.sync_api import expect
 
 from dmsweb.client import Client
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.test_results_copies import IMAGE, TIMERS, wait_for_copies
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.test_results_copies import COPY_TIMERS, IMAGE, wait_for_copies
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.workers import machines
+from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(600)
 # The first attempt runs for ever, the second one fails, and the third one finishes.
@@ -23,7 +23,7 @@ case $found in 0) while sleep 0.5; do date +%s > next; mv next out/time; done;; 
 def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(browser):
     for requirement in ("assets", "docker", "postgres", "redis"):
         require(requirement)
-    with machines(TIMERS) as cluster, Client(home=cluster.host.home) as client:
+    with run_machines(COPY_TIMERS) as cluster, Client(home=cluster.host.home) as client:
         site, worker = cluster.host, cluster.join("rack")
         cluster.reached("rack", "not onboarded")
         site.cli("machines", "onboard")
@@ -32,7 +32,7 @@ def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(b
         wait_for_copies(site, 1)
         worker.cli("down")
         try:
-            with visitor(browser, site) as window:
+            with open_window(browser, site) as window:
                 log_in(window)
                 page = window.open(f"/deployments/{job.id}/")
                 expect(page.get_by_role("button", name="Continue elsewhere")).to_be_visible()

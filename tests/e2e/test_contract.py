@@ -12,11 +12,19 @@ import docker
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.integration.test_across import WEB, deploy, held, peer_of, status, where, written
-from tests.support.history import runs_on
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.integration.test_across import (
+    WEB,
+    deploy,
+    get_held_resources,
+    get_peer_id,
+    get_placement,
+    get_status,
+    write_ensemble,
+)
+from tests.support.history import list_runs
 from tests.support.services import wait_for
-from tests.support.testbed import made
+from tests.support.testbed import create_testbed
 from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(900)
@@ -26,16 +34,16 @@ WAITS = "trap exit TERM; until [ -e /tmp/end ]; do sleep 0.2; done"
 
 @pytest.fixture(scope="module")
 def bed():
-    with made("--nodes", "2") as found:
+    with create_testbed("--nodes", "2") as found:
         yield found
 
 
 @pytest.fixture(scope="module")
 def windows(bed):
     with (
-        chromium() as browser,
-        visitor(browser, bed.sites[0]) as lab,
-        visitor(browser, bed.sites[1]) as owner,
+        run_chromium() as browser,
+        open_window(browser, bed.sites[0]) as lab,
+        open_window(browser, bed.sites[1]) as owner,
     ):
         for window in (lab, owner):
             log_in(window)
@@ -92,12 +100,14 @@ def test_both_statements_match_real_runtimes_after_an_update_a_kill_and_an_outag
         window.page.goto("about:blank")  # a live page would complain of the kill
     there.cli("preferences", "--set", "require_contracts_for_deployment=true")
     there.cli("capability", "--price", "500 EUR per core")
-    without = work("") | {"nodes": {"n": {"allocations": ["web"], "peer": peer_of(there)}}}
-    assert "only under a contract" in json.dumps(deploy(here, written(tmp_path, without), ok=False))
+    without = work("") | {"nodes": {"n": {"allocations": ["web"], "peer": get_peer_id(there)}}}
+    assert "only under a contract" in json.dumps(deploy(here, write_ensemble(tmp_path, without), ok=False))
 
-    key = deploy(here, written(tmp_path, work(did, fit="task")), "--name", "survey-2")["id"]
-    assert where(here, key) == {"n": peer_of(there)}
-    here.cli("apply", "-f", written(tmp_path, work(did, "2", fit="task")), "--name", "survey-2", "--wait")
+    key = deploy(here, write_ensemble(tmp_path, work(did, fit="task")), "--name", "survey-2")["id"]
+    assert get_placement(here, key) == {"n": get_peer_id(there)}
+    here.cli(
+        "apply", "-f", write_ensemble(tmp_path, work(did, "2", fit="task")), "--name", "survey-2", "--wait"
+    )
 
     # The task ends while its site is dead, so only the engine knows when.
     bed.cli("kill", there.name)
@@ -115,12 +125,12 @@ def test_both_statements_match_real_runtimes_after_an_update_a_kill_and_an_outag
     # The service runs on until its provider hears of the stop.
     bed.cli("partition", "site1|site2")
     here.ask("/dms/node/deployment/shutdown", ID=key)
-    wait_for(lambda: status(here, key) == "Completed", what="the unconfirmed end", timeout_s=120)
+    wait_for(lambda: get_status(here, key) == "Completed", what="the unconfirmed end", timeout_s=120)
     bed.cli("heal")
     wait_for(lambda: here.read(f"/deployments/{key}/")["outcome"] == "stopped", what="the end", timeout_s=180)
     runs = [
         one
-        for one in runs_on(there.docker, begin, time.time(), f"{LABEL}.allocation")
+        for one in list_runs(there.docker, begin, time.time(), f"{LABEL}.allocation")
         if key in one.allocation
     ]
     assert (len(runs), all(one.until for one in runs)) == (3, True), runs
@@ -175,19 +185,23 @@ def rented(here, there, notice):
 def test_work_continues_under_the_next_contract_and_moves_back_when_the_last_one_ends(bed, tmp_path):
     here, there = bed.sites
     first, second = rented(here, there, "5s"), rented(here, there, "30s")
-    key = deploy(here, written(tmp_path, work(first)), "--name", "tenant")["id"]
+    key = deploy(here, write_ensemble(tmp_path, work(first)), "--name", "tenant")["id"]
     both = work(first) | {"contracts": {"old": {"did": first}, "new": {"did": second}}}
-    here.cli("apply", "-f", written(tmp_path, both), "--name", "tenant", "--wait")
-    (before,) = held(there)[1]
+    here.cli("apply", "-f", write_ensemble(tmp_path, both), "--name", "tenant", "--wait")
+    (before,) = get_held_resources(there)[1]
 
     def runs_on_site(site):
-        running = [one for one in held(site)[1] if one != before]
-        return running and status(here, key) == "Running" and where(here, key) == {"n": peer_of(site)}
+        running = [one for one in get_held_resources(site)[1] if one != before]
+        return (
+            running
+            and get_status(here, key) == "Running"
+            and get_placement(here, key) == {"n": get_peer_id(site)}
+        )
 
     here.cli("contract", "terminate", first)
     wait_for(lambda: runs_on_site(there), what="its place under the next contract", timeout_s=180)
     there.cli("contract", "terminate", second)
-    wait_for(lambda: runs_on_site(here) and not held(there)[1], what="the move", timeout_s=180)
+    wait_for(lambda: runs_on_site(here) and not get_held_resources(there)[1], what="the move", timeout_s=180)
     wait_for(lambda: "must_move" in here.cli("notice", "list", "--json").stdout, what="the notice")
-    late = here.json("deploy", "-f", written(tmp_path, work(second)), "--name", "late", check=False)
+    late = here.json("deploy", "-f", write_ensemble(tmp_path, work(second)), "--name", "late", check=False)
     assert "contract_ended" in json.dumps(late)

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from dmsweb.launch.bytecode import PACKAGES
-from tests.e2e.working import deploy, ensemble, reached
+from tests.e2e.working import deploy, make_ensemble, wait_for_status
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -168,7 +168,7 @@ def test_other_user_cannot_join_the_network_of_a_deployment(project: Project) ->
     site = project.site
     site.cli("user", "add", "intruder", "--role", "deployer")
     token = site.json("user", "token", "intruder")["token"]
-    tree = ensemble("wget -qO- http://db:5000/starts", kind="task")
+    tree = make_ensemble("wget -qO- http://db:5000/starts", kind="task")
     (spec,) = tree["allocations"].values()
     spec["execution"]["deployment_network"] = site.read("/deployments/daily/")["id"]
     done = site.cli(
@@ -221,10 +221,10 @@ def test_a_one_off_starts_what_its_service_depends_on(project: Project) -> None:
 
 def test_deleting_with_volumes_spares_external_ones_and_those_of_others(project: Project) -> None:
     site = project.site
-    tree = ensemble("true", kind="task")
+    tree = make_ensemble("true", kind="task")
     (spec,) = tree["allocations"].values()
     spec["volume"] = [{"type": "local", "src": "daily-shared", "mount_destination": "/s"}]
-    reached(site, deploy(site, tree, Name="neighbour"), "Completed")
+    wait_for_status(site, deploy(site, tree, Name="neighbour"), "Completed")
 
     def volumes() -> set[str]:
         return {one["Name"] for one in site.ask("/dms/node/volume/list")["Volumes"] if "daily" in one["Name"]}

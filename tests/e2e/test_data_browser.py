@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, visitor
-from tests.e2e.test_secrets_browser import looked_at
+from tests.e2e.browser import Visitor, open_window
+from tests.e2e.test_secrets_browser import check_page_layout
 from tests.e2e.working import IMAGE
 from tests.support.site import Site
 
@@ -23,7 +23,7 @@ LARGE_FILE_BYTES = 40 << 20
 
 @pytest.fixture(scope="module")
 def member(site: Site, browser: Browser) -> Iterator[Visitor]:
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         page = window.page
         page.goto(site.json("user", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name", exact=True).fill("analyst")
@@ -67,7 +67,7 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     page = member.open("/volumes/")
     page.get_by_role("link", name="New volume").click()
     page.get_by_label("Name", exact=True).fill("scans")
-    looked_at(member, "volume-new")
+    check_page_layout(member, "volume-new")
     page.get_by_role("button", name="Create the volume").click()
     page.get_by_role("link", name="Upload").click()
     page.wait_for_load_state()
@@ -79,14 +79,14 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     page.wait_for_load_state()
     page.locator("#files-folder").set_input_files(folder)
     expect(page.get_by_role("link", name="raw", exact=True)).to_be_visible()
-    looked_at(member, "volume-files")
+    check_page_layout(member, "volume-files")
     page.get_by_role("link", name="go to the volume").click()
-    looked_at(member, "volume")
+    check_page_layout(member, "volume")
     page.get_by_role("button", name="Publish", exact=True).click()
     page.get_by_role("button", name="Publish it").click()
     deploy_link = page.locator("#datasets-live").get_by_role("link", name="Deploy with this")
     expect(deploy_link).to_be_visible(timeout=JOBS_END_MS)
-    looked_at(member, "datasets")
+    check_page_layout(member, "datasets")
     deploy_link.click()
     fill_job(page, "prepare", "cp /data/raw/base /tmp/out")
     deploy(page)
@@ -104,7 +104,7 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     volume_rows = page.locator("#field-volumes-rows")
     expect(volume_rows.get_by_label("Mounted at").first).to_have_value("/data2")
     expect(page.locator("#summary")).to_contain_text("scans · exists")
-    looked_at(member, "form")
+    check_page_layout(member, "form")
     volume_rows.get_by_role("button", name="Remove this row").click()
     expect(page.locator("#summary")).not_to_contain_text("scans · exists")
     deploy(page)
@@ -116,10 +116,10 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
 
     member.open("/volumes/")
     expect(page.locator("#volumes-live a.name")).to_have_text(["scans"])
-    looked_at(member, "volumes")
+    check_page_layout(member, "volumes")
     page.get_by_role("link", name="Download from an address").click()
     page.get_by_text("More options").click()
-    looked_at(member, "volume-download")
+    check_page_layout(member, "volume-download")
 
 
 def test_work_that_does_not_fit_is_queued_unless_the_checkbox_is_cleared(member: Visitor) -> None:
@@ -135,7 +135,7 @@ def test_work_that_does_not_fit_is_queued_unless_the_checkbox_is_cleared(member:
     expect(page.locator("#summary-fit")).to_contain_text("Does not fit now")
     deploy(page)
     expect(title).to_contain_text("Failed")
-    looked_at(member, "no-capacity")
+    check_page_layout(member, "no-capacity")
     page.get_by_role("button", name="Wait in the queue").click()
     expect(title).to_contain_text("place 1 of 1")
 

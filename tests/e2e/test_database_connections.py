@@ -10,9 +10,9 @@ import httpx
 import psycopg
 import pytest
 
-from tests.e2e.conftest import QUICK
-from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
-from tests.support.engine import client
+from tests.e2e.conftest import QUICK_TIMERS
+from tests.e2e.working import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
 from tests.support.envelopes import Signer
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -25,8 +25,8 @@ CLIENTS, REQUESTS, FOLLOWERS = 128, 384, 60
 
 @pytest.fixture
 def site(postgres_spare_url: str) -> Iterator[Site]:
-    client().close()
-    with running_site(QUICK | PROCESSES | {"DATABASE_URL": postgres_spare_url}) as running:
+    connect_to_engine().close()
+    with running_site(QUICK_TIMERS | PROCESSES | {"DATABASE_URL": postgres_spare_url}) as running:
         onboard_when_free(running)
         yield running
 
@@ -34,13 +34,13 @@ def site(postgres_spare_url: str) -> Iterator[Site]:
 def test_followed_logs_requests_and_messages_leave_connections_free(
     site: Site, postgres_spare_url: str
 ) -> None:
-    key, signer = deploy(site, ensemble("echo here; sleep 600")), Signer.of_node(site)
+    key, signer = deploy(site, make_ensemble("echo here; sleep 600")), Signer.of_node(site)
     headers = {"Authorization": f"Bearer {site.token}"}
     # Without kept connections, the requests reach all processes.
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
     with ExitStack() as stack:
         stack.callback(shut_down, site, key)
-        reached(site, key, "Running")
+        wait_for_status(site, key, "Running")
         database = stack.enter_context(psycopg.connect(postgres_spare_url, autocommit=True))
         http = stack.enter_context(
             httpx.Client(

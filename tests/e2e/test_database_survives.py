@@ -14,7 +14,7 @@ import pytest
 
 from tests.e2e.working import onboard_when_free
 from tests.support import postgres_image
-from tests.support.own_engine import OwnEngine, own_engine
+from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -33,7 +33,7 @@ WAIT_S = 180
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[OwnEngine]:
-    with own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as made:
+    with run_own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as made:
         yield made
 
 

@@ -22,10 +22,10 @@ import docker
 import httpx
 import pytest
 
-from tests.e2e.working import IMAGE, reached
-from tests.support.pseudo import Pseudo
+from tests.e2e.working import IMAGE, wait_for_status
+from tests.support.pseudo import TerminalProcess
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
 # No registry is asked, so small images with these commands stand in for those of the pages.
@@ -88,14 +88,16 @@ class Shell:
         assert done.returncode == code, (line, done.stdout, done.stderr)
         return done.stderr if code else done.stdout
 
-    def in_terminal(self, line: str) -> closing[Pseudo]:
+    def in_terminal(self, line: str) -> closing[TerminalProcess]:
         environment = {
             **os.environ,
             **self.site.environment,
             "DMS_HOME": str(self.site.home),
             "TERM": "xterm",
         }
-        return closing(Pseudo([str(ROOT / "dms"), *self.words(line)], environment, rows=31, columns=97))
+        return closing(
+            TerminalProcess([str(ROOT / "dms"), *self.words(line)], environment, rows=31, columns=97)
+        )
 
 
 @pytest.fixture(scope="module")
@@ -140,11 +142,11 @@ def test_getting_started_commands_run_a_container_to_completion(typed: Shell) ->
 
 
 def test_server_is_started_inspected_and_removed(typed: Shell) -> None:
-    port = free_port()
+    port = find_free_port()
     key = typed(
         f"docker run -d -p 127.0.0.1:{port}:80 --name welcome docker/welcome-to-docker  # more"
     ).strip()
-    reached(typed.site, key, "Running")
+    wait_for_status(typed.site, key, "Running")
     assert re.search(rf"welcome +Running +admin +\S+ +{port}->80", typed("docker ps"))
     assert "welcome" in typed("docker container ls  # more")
     wait_for(lambda: typed("docker logs welcome") == "listening\n", what="the log")
@@ -170,15 +172,15 @@ def test_server_is_started_inspected_and_removed(typed: Shell) -> None:
 def test_a_server_answers_at_its_port_and_is_started_or_removed_right_after_its_stop(
     typed: Shell, line: str
 ) -> None:
-    port = free_port()
+    port = find_free_port()
     key = typed(line.format(port=port)).strip()
-    reached(typed.site, key, "Running")
+    wait_for_status(typed.site, key, "Running")
     wait_for(lambda: typed(f"docker logs {key}") == "listening\n", what="the log")
     assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).text == "welcome\n"
     assert key[:8] in typed("docker ps")
     typed(f"docker stop {key}")
     assert "starting" in typed(f"docker start {key}  # more")
-    reached(typed.site, key, "Running")
+    wait_for_status(typed.site, key, "Running")
     typed(f"docker stop {key}")
     assert "is deleted" in typed(f"docker rm {key}")
 

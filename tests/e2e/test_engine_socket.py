@@ -9,8 +9,8 @@ from pathlib import Path
 import docker
 import pytest
 
-from tests.e2e.test_examples import log_of
-from tests.support.own_engine import own_engine
+from tests.e2e.test_examples import read_log
+from tests.support.own_engine import run_own_engine
 from tests.support.site import running_site
 from workers.images import base
 
@@ -30,7 +30,7 @@ def test_engine_socket_is_refused_until_allowed_and_again_after_withdrawal(tmp_p
     file = tmp_path / "compose.yaml"
     file.write_text(FILE.replace("FOLDER", str(tmp_path / "data")))
     with (
-        own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as engine,
+        run_own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as engine,
         running_site({"DOCKER_HOST": engine.address}) as site,
     ):
         with docker.APIClient(engine.address, version="auto") as client:
@@ -44,7 +44,7 @@ def test_engine_socket_is_refused_until_allowed_and_again_after_withdrawal(tmp_p
         key = site.json("deploy", "-f", str(file), "--wait")["id"]
         wanted = f"socket {Path(engine.address.removeprefix('unix://')).stat().st_ino}"
         shown = site.json("show", key)
-        assert [log_of(site, shown, name).strip() for name in ("mounts", "asks")] == [wanted] * 2
+        assert [read_log(site, shown, name).strip() for name in ("mounts", "asks")] == [wanted] * 2
         site.cli("allow", "docker_socket", "--withdraw")
         assert site.json("show", key)["status"] == "Running"
         site.cli("shutdown", key, "--wait")

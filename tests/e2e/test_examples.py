@@ -11,9 +11,9 @@ import httpx
 import pytest
 
 from deployments.rules.states import ALLOCATION_TERMINAL
-from tests.e2e.working import info
-from tests.support.envelopes import client_of
-from tests.support.owner import node_settings
+from tests.e2e.working import get_deployment_info
+from tests.support.envelopes import make_rest_client
+from tests.support.owner import save_node_settings
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -51,21 +51,23 @@ def deploy(onboarded: Site) -> Iterator[Any]:
     assert left["free"] == left["onboarded"]
 
 
-def allocations(shown: dict[str, Any]) -> dict[str, dict[str, Any]]:
+def get_allocations(shown: dict[str, Any]) -> dict[str, dict[str, Any]]:
     return {item["name"].rpartition(".")[2]: item for item in shown["allocations"]}
 
 
-def log_of(site: Site, shown: dict[str, Any], name: str) -> str:
-    found = allocations(shown)[name]
-    with client_of(site, site.token) as http:
+def read_log(site: Site, shown: dict[str, Any], name: str) -> str:
+    found = get_allocations(shown)[name]
+    with make_rest_client(site, site.token) as http:
         return http.get(f"/allocations/{found['id']}/logs").raise_for_status().text
 
 
-def settled(site: Site, key: str, name: str) -> dict[str, Any]:
+def wait_for_allocation_end(site: Site, key: str, name: str) -> dict[str, Any]:
     """Wait until the allocation has ended and return it."""
 
     def look() -> dict[str, Any] | None:
-        (found,) = (row for row in info(site, key)["Allocations"] if row["name"].endswith(f".{name}"))
+        (found,) = (
+            row for row in get_deployment_info(site, key)["Allocations"] if row["name"].endswith(f".{name}")
+        )
         return found if found["status"] in ALLOCATION_TERMINAL else None
 
     return wait_for(look, timeout_s=2 * WAIT_S, what=f"the end of {name}")
@@ -93,34 +95,34 @@ def test_hello_example_prints_its_greeting(onboarded: Site, deploy: Any, name: s
     if name == "hello-process":
         require("bwrap")
     shown = deploy(name, wanted="Completed")
-    assert "hello from" in log_of(onboarded, shown, "hello")
+    assert "hello from" in read_log(onboarded, shown, "hello")
 
 
 def test_volumes_carry_a_file_from_one_task_to_the_next(onboarded: Site, deploy: Any) -> None:
     shown = deploy("volumes", wanted="Completed")
     assert {item["exit_code"] for item in shown["allocations"]} == {0}
-    assert "written" in log_of(onboarded, shown, "writer")
-    assert log_of(onboarded, shown, "reader").strip()
+    assert "written" in read_log(onboarded, shown, "writer")
+    assert read_log(onboarded, shown, "reader").strip()
 
 
 def test_the_two_services_answer_on_ports_of_their_own(deploy: Any) -> None:
     shown = deploy("two-services", wanted="Running")
-    found = allocations(shown)
-    ports = {name: public_port(item) for name, item in found.items()}
+    found = get_allocations(shown)
+    ports = {name: get_public_port(item) for name, item in found.items()}
     assert set(ports) == {"blue", "green"}
     assert ports["blue"] != ports["green"]
     assert {item["health"] for item in found.values()} == {"healthy"}
     for port in ports.values():
-        assert answered(port, "/hostname").strip()
+        assert wait_for_page(port, "/hostname").strip()
 
 
 def test_the_client_fetches_the_servers_page(onboarded: Site, deploy: Any) -> None:
     shown = deploy("web-and-client", wanted="Running")
-    assert allocations(shown)["server"]["health"] == "healthy"
-    client = settled(onboarded, shown["id"], "client")
-    assert (client["status"], client["exit_code"]) == ("completed", 0), log_of(onboarded, shown, "client")
-    assert "hello from the server" in log_of(onboarded, shown, "client")
-    assert "hello from the server" in answered(public_port(allocations(shown)["server"]), "/")
+    assert get_allocations(shown)["server"]["health"] == "healthy"
+    client = wait_for_allocation_end(onboarded, shown["id"], "client")
+    assert (client["status"], client["exit_code"]) == ("completed", 0), read_log(onboarded, shown, "client")
+    assert "hello from the server" in read_log(onboarded, shown, "client")
+    assert "hello from the server" in wait_for_page(get_public_port(get_allocations(shown)["server"]), "/")
     assert onboarded.json("show", shown["id"])["status"] == "Running"
 
 
@@ -136,23 +138,23 @@ def test_spread_example_is_refused_on_a_single_machine(deploy: Any) -> None:
 
 
 def test_both_ensemble_nodes_run_once_the_owner_sets_the_location(onboarded: Site, deploy: Any) -> None:
-    node_settings(onboarded, location={"continent": "Europe"})
+    save_node_settings(onboarded, location={"continent": "Europe"})
     try:
         shown = deploy("multi-node", wanted="Running")
     finally:
-        node_settings(onboarded, location={})
+        save_node_settings(onboarded, location={})
     assert {item["name"] for item in shown["allocations"]} == {"edge.front", "core.worker"}
-    assert answered(public_port(allocations(shown)["front"]), "/hostname").strip()
+    assert wait_for_page(get_public_port(get_allocations(shown)["front"]), "/hostname").strip()
 
 
-def public_port(item: dict[str, Any]) -> int:
+def get_public_port(item: dict[str, Any]) -> int:
     (port,) = (
         item["ports"].keys() if isinstance(item["ports"], dict) else [p["public"] for p in item["ports"]]
     )
     return int(port)
 
 
-def answered(port: int, path: str) -> str:
+def wait_for_page(port: int, path: str) -> str:
     """Return the page that a started server gives, once it has opened its port."""
     limit = time.monotonic() + WAIT_S
     while True:

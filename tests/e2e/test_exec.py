@@ -20,10 +20,18 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
-from tests.e2e.working import deploy, ensemble, kill, process, reached, replaced, shut_down
-from tests.support.engine import client
-from tests.support.envelopes import client_of
-from tests.support.pseudo import Pseudo
+from tests.e2e.working import (
+    deploy,
+    get_process,
+    kill_process,
+    make_ensemble,
+    shut_down,
+    wait_for_replacement,
+    wait_for_status,
+)
+from tests.support.engine import connect_to_engine
+from tests.support.envelopes import make_rest_client
+from tests.support.pseudo import TerminalProcess
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 
@@ -36,13 +44,13 @@ MIB = 1 << 20
 @pytest.fixture(scope="module")
 def places(site: Site) -> Iterator[dict[str, str]]:
     """One deployment in a container, one in a sandbox."""
-    client().close()
+    connect_to_engine().close()
     made = {
-        name: deploy(site, ensemble(LIVES, executor=name), Name=f"in-{name}")
+        name: deploy(site, make_ensemble(LIVES, executor=name), Name=f"in-{name}")
         for name in ("docker", "process")
     }
     for deployment in made.values():
-        reached(site, deployment, "Running")
+        wait_for_status(site, deployment, "Running")
     yield made
     shut_down(site, *made.values())
 
@@ -52,25 +60,25 @@ def name(request: pytest.FixtureRequest, places: dict[str, str]) -> str:
     return f"in-{request.param}"
 
 
-def pseudo(site: Site, *words: str, **size: int) -> Pseudo:
+def start_exec_on_terminal(site: Site, *words: str, **size: int) -> TerminalProcess:
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home), "TERM": "xterm"}
-    return Pseudo([str(ROOT / "dms"), "exec", *words], environment, **size)
+    return TerminalProcess([str(ROOT / "dms"), "exec", *words], environment, **size)
 
 
-def piped(site: Site, *words: str, data: bytes) -> subprocess.CompletedProcess[bytes]:
+def run_exec_with_pipes(site: Site, *words: str, data: bytes) -> subprocess.CompletedProcess[bytes]:
     """Run the program as a shell does, with pipes."""
     line = [str(ROOT / "dms"), "exec", *words]
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
     return subprocess.run(line, input=data, capture_output=True, timeout=120, env=environment)
 
 
-def run(site: Site, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+def run_exec(site: Site, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
     return site.cli("exec", *words, check=False, stdin=stdin)
 
 
 def ticket(site: Site, deployment: str, *command: str, token: str = "", **more: Any) -> httpx.Response:
     payload = {"EnsembleID": deployment, "Command": list(command)} | more
-    with client_of(site, token or site.token) as http:
+    with make_rest_client(site, token or site.token) as http:
         return http.post(EXEC, json=payload)
 
 
@@ -87,7 +95,7 @@ def opened(site: Site, path: str, *, token: str = "", origin: str = "") -> Clien
     )
 
 
-def inside(name: str, deployment: str, text: str) -> bool:
+def is_process_running(name: str, deployment: str, text: str) -> bool:
     """Say whether a process whose command line holds `text` runs on this machine for the deployment."""
     if name == "in-docker":
         engine = docker.from_env()
@@ -102,30 +110,30 @@ def inside(name: str, deployment: str, text: str) -> bool:
     )
 
 
-def audited(site: Site, outcome: str) -> list[dict[str, Any]]:
+def list_audit_entries(site: Site, outcome: str) -> list[dict[str, Any]]:
     params = {"path": EXEC, "outcome": outcome, "limit": "100"}
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         items: list[dict[str, Any]] = http.get("/audit/", params=params).json()["items"]
     return items
 
 
 def test_exec_pipes_binary_data_and_returns_the_exit_code(site: Site, name: str) -> None:
     blob = os.urandom(BLOB_BYTES)
-    done = piped(site, name, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
+    done = run_exec_with_pipes(site, name, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
     assert (done.returncode, done.stderr) == (7, b"err\n")
     assert hashlib.sha256(done.stdout).digest() == hashlib.sha256(blob).digest()
-    text = run(site, name, "one", "-i", "--", "cat", stdin="grüße 漢字\n")
+    text = run_exec(site, name, "one", "-i", "--", "cat", stdin="grüße 漢字\n")
     assert (text.returncode, text.stdout) == (0, "grüße 漢字\n")
-    assert run(site, name, "--", "no-such-program").returncode == 127
-    assert run(site, name, stdin="echo in $((40+2)); exit 4\n").stdout == "in 42\n"
+    assert run_exec(site, name, "--", "no-such-program").returncode == 127
+    assert run_exec(site, name, stdin="echo in $((40+2)); exit 4\n").stdout == "in 42\n"
 
 
 def test_exec_works_with_a_site_url_and_json_output(site: Site, name: str, tmp_path: Path) -> None:
     elsewhere = Site(tmp_path / "home", site.environment)
     where = ("--url", site.url, "--token", site.token)
-    done = run(elsewhere, *where, name, "--", "sh", "-c", 'echo "$1"', "sh", "--help")
+    done = run_exec(elsewhere, *where, name, "--", "sh", "-c", 'echo "$1"', "sh", "--help")
     assert (done.returncode, done.stdout) == (0, "--help\n")
-    done = run(site, name, "--json", "--", "sh", "-c", "echo hi; exit 3")
+    done = run_exec(site, name, "--json", "--", "sh", "-c", "echo hi; exit 3")
     lines = [json.loads(line) for line in done.stdout.splitlines()]
     assert lines == [{"stream": "stdout", "text": "hi\n"}, {"exit_code": 3, "reason": ""}]
 
@@ -133,7 +141,7 @@ def test_exec_works_with_a_site_url_and_json_output(site: Site, name: str, tmp_p
 def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
     site: Site, name: str, places: dict[str, str]
 ) -> None:
-    with closing(pseudo(site, name, rows=31, columns=97)) as shell:
+    with closing(start_exec_on_terminal(site, name, rows=31, columns=97)) as shell:
         shell.type("stty size; echo rea''dy $TERM\n")
         assert "31 97" in shell.until("ready xterm")
         assert shell.raw()
@@ -145,7 +153,7 @@ def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
         shell.until("resized")
         shell.type("sleep 7000\n")
         deployment = places[name.removeprefix("in-")]
-        wait_for(lambda: inside(name, deployment, "sleep 7000"), what="the sleep")
+        wait_for(lambda: is_process_running(name, deployment, "sleep 7000"), what="the sleep")
         shell.type("\x03")
         shell.until("^C")
         shell.type("echo still $((40+2)) he''re\n")
@@ -168,21 +176,22 @@ def test_ctrl_c_is_forwarded_without_a_terminal_too(site: Site, name: str) -> No
 
 
 def test_failures_of_exec_itself_exit_with_125(site: Site, places: dict[str, str]) -> None:
-    done = run(site, "no-such-deployment", "--", "true")
+    done = run_exec(site, "no-such-deployment", "--", "true")
     assert done.returncode == 125
     assert "no-such-deployment not found" in done.stderr
-    assert run(site, "in-docker", "nope", "--", "true").returncode == 125
-    assert run(site, "--url", site.url, "--token", "bad", "in-docker", "--", "true").returncode == 125
+    assert run_exec(site, "in-docker", "nope", "--", "true").returncode == 125
+    assert run_exec(site, "--url", site.url, "--token", "bad", "in-docker", "--", "true").returncode == 125
     assert (
-        run(site, "--url", "http://127.0.0.1:9", "--token", "x", "in-docker", "--", "true").returncode == 125
+        run_exec(site, "--url", "http://127.0.0.1:9", "--token", "x", "in-docker", "--", "true").returncode
+        == 125
     )
-    assert run(site, "in-process", "--user", "root", "--", "true").returncode == 125
-    assert run(site, "in-docker", "--nonsense").returncode == 2
+    assert run_exec(site, "in-process", "--user", "root", "--", "true").returncode == 125
+    assert run_exec(site, "in-docker", "--nonsense").returncode == 2
     # Somebody else's work does not exist; without the capability it is named.
     site.cli("user", "add", "carol")
     carol = site.json("user", "token", "carol")["token"]
     assert ticket(site, places["docker"], "true", token=carol).status_code == 404
-    assert run(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
+    assert run_exec(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
 
 
 def test_exec_ticket_is_single_use_and_only_for_its_owner(site: Site, places: dict[str, str]) -> None:
@@ -204,10 +213,10 @@ def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict
     path = ticket(site, deployment, "sh", "-c", "trap '' HUP; sleep 7001; :", TTY=True).json()["Path"]
     with opened(site, path) as socket:
         assert "started" in json.loads(socket.recv())
-        wait_for(lambda: inside(name, deployment, "sleep 7001"), what="the sleep")
-    wait_for(lambda: not inside(name, deployment, "sleep 7001"), what="the end of the sleep")
+        wait_for(lambda: is_process_running(name, deployment, "sleep 7001"), what="the sleep")
+    wait_for(lambda: not is_process_running(name, deployment, "sleep 7001"), what="the end of the sleep")
     wait_for(
-        lambda: any("closed" in entry["reason"] for entry in audited(site, "allowed")),
+        lambda: any("closed" in entry["reason"] for entry in list_audit_entries(site, "allowed")),
         what="the audit entry",
     )
 
@@ -215,14 +224,14 @@ def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict
 def test_output_flood_is_throttled_by_a_slow_reader(site: Site, name: str, places: dict[str, str]) -> None:
     """A reader that does not read: the command waits, the site's memory does not grow."""
     deployment = places[name.removeprefix("in-")]
-    web = psutil.Process(int(process(site, "web")["pid"]))
+    web = psutil.Process(int(get_process(site, "web")["pid"]))
     path = ticket(site, deployment, "sh", "-c", "yes 0123456789abcdef", TTY=True).json()["Path"]
     with opened(site, path) as socket:
         assert "started" in json.loads(socket.recv())
         before = web.memory_info().rss
 
         def bytes_out() -> int:
-            with client_of(site, site.token) as http:
+            with make_rest_client(site, site.token) as http:
                 return int(http.get("/exec-sessions/").json()["items"][0]["bytes_out"])
 
         seen: list[int] = []
@@ -238,8 +247,8 @@ def test_output_flood_is_throttled_by_a_slow_reader(site: Site, name: str, place
 
 
 def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict[str, str]) -> None:
-    run(site, "in-process", "--", "sh", "-c", "echo noted; exit 6")
-    ended, asked = audited(site, "allowed")[:2]
+    run_exec(site, "in-process", "--", "sh", "-c", "echo noted; exit 6")
+    ended, asked = list_audit_entries(site, "allowed")[:2]
     assert asked["request"]["Command"] == ["sh", "-c", "echo noted; exit 6"]
     assert asked["source"] == "cli"
     assert ended["request"]["ExitCode"] == 6
@@ -250,24 +259,27 @@ def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict
 
 
 def test_no_exec_process_survives_a_killed_web_process(site: Site, places: dict[str, str]) -> None:
-    shells = [pseudo(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7002; :") for place in places]
+    shells = [
+        start_exec_on_terminal(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7002; :")
+        for place in places
+    ]
     for shell in shells:
         shell.until("on")
-    pid = kill(site, "web")
+    pid = kill_process(site, "web")
     for shell in shells:
         assert shell.ended() == 125
         assert not shell.raw()
         shell.close()
-    replaced(site, "web", pid)
+    wait_for_replacement(site, "web", pid)
     for place, deployment in places.items():
         name = f"in-{place}"
         wait_for(
-            lambda n=name, d=deployment: not inside(n, d, "sleep 7002"),  # type: ignore[misc]
+            lambda n=name, d=deployment: not is_process_running(n, d, "sleep 7002"),  # type: ignore[misc]
             timeout_s=60,
             what=f"the end {name}",
         )
     wait_for(
-        lambda: any("lost" in entry["reason"] for entry in audited(site, "failed")),
+        lambda: any("lost" in entry["reason"] for entry in list_audit_entries(site, "failed")),
         timeout_s=60,
         what="its entry",
     )
@@ -275,20 +287,25 @@ def test_no_exec_process_survives_a_killed_web_process(site: Site, places: dict[
 
 def test_exec_ends_when_its_allocation_ends(site: Site) -> None:
     for executor in ("docker", "process"):
-        deployment = deploy(site, ensemble(LIVES, executor=executor), Name=f"short-{executor}")
-        reached(site, deployment, "Running")
-        with closing(pseudo(site, f"short-{executor}", "--", "sh", "-c", "echo on; sleep 7003; :")) as shell:
+        deployment = deploy(site, make_ensemble(LIVES, executor=executor), Name=f"short-{executor}")
+        wait_for_status(site, deployment, "Running")
+        with closing(
+            start_exec_on_terminal(site, f"short-{executor}", "--", "sh", "-c", "echo on; sleep 7003; :")
+        ) as shell:
             shell.until("on")
             shut_down(site, deployment)
             code = shell.ended()
             assert code in (137, 143, 125), shell.written
             assert not shell.raw()
-        assert run(site, f"short-{executor}", "--", "true").returncode == 125
+        assert run_exec(site, f"short-{executor}", "--", "true").returncode == 125
 
 
 def test_stopping_the_site_ends_open_terminals(site: Site, places: dict[str, str]) -> None:
     """The last one: the site is another one afterwards."""
-    shells = [pseudo(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7004; :") for place in places]
+    shells = [
+        start_exec_on_terminal(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7004; :")
+        for place in places
+    ]
     try:
         for shell in shells:
             shell.until("on")
@@ -297,7 +314,7 @@ def test_stopping_the_site_ends_open_terminals(site: Site, places: dict[str, str
             assert shell.ended() == 125
             assert not shell.raw()
         for place, deployment in places.items():
-            assert not inside(f"in-{place}", deployment, "sleep 7004")
+            assert not is_process_running(f"in-{place}", deployment, "sleep 7004")
     finally:
         for shell in shells:
             shell.close()

@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, open_tab
-from tests.e2e.working import deploy, ensemble, reached, shut_down
-from tests.support.envelopes import client_of
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 from tests.support.site import ROOT, Site
 
@@ -31,8 +31,8 @@ while :; do sleep 0.2; done
 def deployment(site: Site) -> Iterator[str]:
     """A service with files in a volume."""
     volumes = [{"name": "kept", "type": "local", "src": "kept", "mount_destination": "/data"}]
-    made = deploy(site, ensemble(PREPARED, volume=volumes), Name="files")
-    reached(site, made, "Running")
+    made = deploy(site, make_ensemble(PREPARED, volume=volumes), Name="files")
+    wait_for_status(site, made, "Running")
     yield made
     shut_down(site, made)
 
@@ -78,8 +78,8 @@ def test_upload_disk_check_counts_recent_writes_and_deletions(
     site: Site, tmp_path: Path, folder: str
 ) -> None:
     stays = "trap exit TERM; while :; do sleep 0.2; done"
-    made = deploy(site, ensemble(stays, disk="16MiB", volumes=["tight:/data"]))
-    reached(site, made, "Running")
+    made = deploy(site, make_ensemble(stays, disk="16MiB", volumes=["tight:/data"]))
+    wait_for_status(site, made, "Running")
     (file := tmp_path / "file").write_bytes(os.urandom(10 << 20))
     for _ in range(2):  # the periodic measurement may help one round by chance
         first, second = (cp(site, str(file), f"{made}:{folder}/{name}") for name in ("first", "second"))
@@ -91,8 +91,8 @@ def test_upload_disk_check_counts_recent_writes_and_deletions(
 
 def test_results_can_be_copied_after_the_end(site: Site, tmp_path: Path) -> None:
     words = "mkdir -p /work/out/empty; echo learned > /work/out/model; exit 3"
-    made = deploy(site, ensemble(words, kind="task", results=["/work/out"]), Name="ended")
-    reached(site, made, "Failed")
+    made = deploy(site, make_ensemble(words, kind="task", results=["/work/out"]), Name="ended")
+    wait_for_status(site, made, "Failed")
     assert cp(site, "ended:/work/out", str(tmp_path)).returncode == 0
     assert (tmp_path / "out/model").read_text() == "learned\n"
     assert (tmp_path / "out/empty").is_dir()
@@ -131,7 +131,7 @@ def test_results_of_an_earlier_attempt_can_be_copied_after_a_start_that_began_em
 
 def test_user_files_are_served_as_sandboxed_downloads(site: Site, deployment: str) -> None:
     base = f"/allocations/{deployment}_here.one/files/"
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         for name in ("page.html", "picture.svg"):
             answer = http.get(f"{base}content/", params={"path": f"/data/{name}"})
             assert answer.headers["Content-Type"] == "application/octet-stream"

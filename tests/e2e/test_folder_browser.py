@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, shown_deployment
-from tests.e2e.working import reached
+from tests.e2e.browser import Visitor, wait_for_deployment_page
+from tests.e2e.working import wait_for_status
 from tests.support.require import require
 
 
@@ -80,6 +80,6 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
     assert re.findall(r"bundle: (\w+)", text) == [page.input_value("#field-folder")]
     page.get_by_label("Service or task").select_option("task")
     page.get_by_role("button", name="Deploy", exact=True).click()
-    made = shown_deployment(page)
-    reached(window.site, made, "Completed")
+    made = wait_for_deployment_page(page)
+    wait_for_status(window.site, made, "Completed")
     assert window.site.cli("logs", made).stdout == "changed\n1600000000\nempty\n1300000\n"

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
-from tests.support.engine import client
+from tests.e2e.working import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 
@@ -27,15 +27,15 @@ BLOB_BYTES = 20 << 20
 
 @pytest.fixture(scope="module")
 def deployment(site: Site) -> Iterator[str]:
-    client().close()
-    made = deploy(site, ensemble(SERVES, image=IMAGE), Name="echoes")
-    reached(site, made, "Running")
+    connect_to_engine().close()
+    made = deploy(site, make_ensemble(SERVES, image=IMAGE), Name="echoes")
+    wait_for_status(site, made, "Running")
     yield made
     shut_down(site, made)
 
 
 @contextmanager
-def forwarded(site: Site, *words: str) -> Iterator[tuple[int, subprocess.Popen[str]]]:
+def forward_port(site: Site, *words: str) -> Iterator[tuple[int, subprocess.Popen[str]]]:
     """Give the port of this machine while the command runs, and the command, whose stderr has what it says."""
     command = subprocess.Popen(
         [str(ROOT / "dms"), "forward", *words, "--json"],
@@ -54,7 +54,7 @@ def forwarded(site: Site, *words: str) -> Iterator[tuple[int, subprocess.Popen[s
         command.communicate(timeout=20)
 
 
-def said(port: int, data: bytes = b"") -> bytes:
+def exchange_data(port: int, data: bytes = b"") -> bytes:
     """Send data to a port of this machine, end the sending, and return everything that comes back."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as link:
 
@@ -75,26 +75,26 @@ def said(port: int, data: bytes = b"") -> bytes:
 def test_bytes_come_back_unchanged_over_a_restart_of_the_allocation(site: Site, deployment: str) -> None:
     blob = os.urandom(BLOB_BYTES)
     with (
-        forwarded(site, "echoes", "0:7000") as (port, _),
-        forwarded(site, "echoes", "one", "0:7001") as (name, _),
+        forward_port(site, "echoes", "0:7000") as (port, _),
+        forward_port(site, "echoes", "one", "0:7001") as (name, _),
     ):
-        assert hashlib.sha256(said(port, blob)).digest() == hashlib.sha256(blob).digest()
-        before = said(name)
+        assert hashlib.sha256(exchange_data(port, blob)).digest() == hashlib.sha256(blob).digest()
+        before = exchange_data(name)
         site.cli("restart", "echoes")
         wait_for(lambda: (found := _quiet(name)) and found != before, what="the next attempt", every_s=0.3)
-        assert said(port, b"again") == b"again"
+        assert exchange_data(port, b"again") == b"again"
 
 
 def _quiet(port: int) -> bytes:
     """Return what a port says, nothing while it cannot be connected."""
     try:
-        return said(port)
+        return exchange_data(port)
     except OSError:
         return b""
 
 
 def test_port_without_a_listener_is_reported_immediately(site: Site, deployment: str) -> None:
-    with forwarded(site, "echoes", "0:9999") as (port, command):
+    with forward_port(site, "echoes", "0:9999") as (port, command):
         assert command.stderr is not None
         assert "nothing listens on port 9999 of one" in command.stderr.readline()
         assert _quiet(port) == b""

@@ -15,10 +15,10 @@ from dmsweb.launch.doctor.containers import resolve_engine_socket
 from dmsweb.testbed import release
 from tests.integration.test_containers_upgraded import run_release
 from tests.launcher.newer.running import ENGINE_VARIABLE
-from tests.support.engine import traits
+from tests.support.engine import get_traits
 from tests.support.gpus.machines import GAME, GAMING_PC
 from tests.support.gpus.simulation import Simulation
-from tests.support.releases import V0_4, source_of
+from tests.support.releases import V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import running_site
@@ -40,7 +40,7 @@ def simulation(tmp_path_factory):
     file = Path(resolve_engine_socket()).with_name("run") / "cdi/simulated.json"
     machine.write_cdi_file(file)
     with closing(docker.from_env()) as client:
-        wait_for(lambda: traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")
+        wait_for(lambda: get_traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")
     yield machine
     file.unlink()
 
@@ -221,7 +221,7 @@ def test_both_sites_agree_on_the_statement(lender, borrower):
 
 @pytest.mark.skipif(not USES_CDI, reason="release 0.4 finds simulated cards only by CDI: --engine docker-28")
 def test_sites_of_0_4_and_0_5_run_gpu_work_for_each_other(lender, simulation, tmp_path):
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     with running_site(simulation.environment, start=False) as older:
         run_release(older, source, "up", "--detach", "--port", "0")
         run_release(older, source, "join", lender.json("invite", "--pool")["Link"], "--yes")

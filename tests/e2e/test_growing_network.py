@@ -16,10 +16,10 @@ import docker
 import pytest
 import yaml
 
-from tests.integration.test_across import peer_of
+from tests.integration.test_across import get_peer_id
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import EXECUTOR, LABEL
 
 pytestmark = pytest.mark.timeout(900)
@@ -53,7 +53,7 @@ class Project:
                 "init": True,
                 "mem_limit": "64m",
                 "healthcheck": CHECK,
-                "x-dms": {"node": f"at-{name}", "peer": peer_of(site)},
+                "x-dms": {"node": f"at-{name}", "peer": get_peer_id(site)},
             }
             for name, site in places.items()
         }
@@ -85,7 +85,7 @@ def containers(site: BedSite, label: str) -> set[str]:
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
     for program in ("nft", "wg", "wireguard_go", "dnsmasq"):
         require(program)
-    with made("--nodes", "3", "--nat", "site2=symmetric", "--nat", "site3=symmetric") as bed:
+    with create_testbed("--nodes", "3", "--nat", "site2=symmetric", "--nat", "site3=symmetric") as bed:
         yield Project(bed, tmp_path_factory.mktemp(NAME) / "compose.yaml")
 
 
@@ -104,7 +104,7 @@ def test_spreading_later_recreates_no_container_and_the_first_request_succeeds(p
     assert (
         spread["cidr"] == alone["cidr"] and spread["routing_table"].items() > alone["routing_table"].items()
     )
-    assert spread["routing_table"][spread["dns_records"]["web.internal"]] == peer_of(third)
+    assert spread["routing_table"][spread["dns_records"]["web.internal"]] == get_peer_id(third)
 
 
 def test_first_request_after_a_stop_and_start_succeeds(project: Project) -> None:

@@ -10,9 +10,9 @@ import docker
 import pytest
 
 from node.volume.person_keys import derive_keeper_folder
-from tests.e2e.browser import chromium, log_in, visitor
+from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.e2e.test_gpus import IMAGE, find_deployment
-from tests.integration.docker_registry import push, registry
+from tests.integration.docker_registry import push, run_registry
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import running_site
@@ -32,7 +32,7 @@ def engine():
 @pytest.fixture
 def guest_image(engine, tmp_path):
     """An image of 3 MB that only a registry has. Its command cannot start."""
-    with registry(tmp_path / "registry") as source:
+    with run_registry(tmp_path / "registry") as source:
         name = f"{source.host}/guest-{secrets.token_hex(4)}:1"
         push(engine, name, size=3 * MB)
         yield name
@@ -118,7 +118,7 @@ def test_lender_sees_and_removes_what_a_site_has_left(engine, guest_image, tmp_p
         files_of_others = list_files(others)
         preview = lender.cli("lending", "clean", did, "--dry-run").stdout
         assert all(name in preview for name in ("broken, failed", "volumes: cache", guest_image))
-        with chromium() as browser, visitor(browser, lender) as owner:
+        with run_chromium() as browser, open_window(browser, lender) as owner:
             log_in(owner)
             page = owner.open("/lending/")
             page.get_by_role("link", name="Clean up after").click()

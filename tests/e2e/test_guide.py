@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.conftest import QUICK
-from tests.e2e.working import free_the_disk, leave_nothing, onboard_when_free
+from tests.e2e.conftest import QUICK_TIMERS
+from tests.e2e.working import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.guide import (
     Command,
     clean_output,
-    guide_pages,
+    list_guide_pages,
     list_stale_lines,
-    steps_of,
+    parse_steps,
     write_outputs,
 )
 from tests.support.require import ROOT, require
@@ -42,7 +42,7 @@ BROKEN: dict[str, dict[str, object]] = {
 def named_site() -> Iterator[Site]:
     """A site with the name that the guide gives it, so that no output depends on this machine's host name."""
     require("docker")
-    with running_site({**QUICK, "DMS_SITE_NAME": "physics-lab"}) as running:
+    with running_site({**QUICK_TIMERS, "DMS_SITE_NAME": "physics-lab"}) as running:
         onboard_when_free(running)
         yield running
 
@@ -51,17 +51,17 @@ def named_site() -> Iterator[Site]:
 def site(named_site: Site) -> Iterator[Site]:
     """The site without the work of earlier tests, which would appear in the recorded lists."""
     yield named_site
-    leave_nothing(named_site)
+    remove_all_work(named_site)
     free_the_disk(named_site)
 
 
 def group_pages() -> list[list[Path]]:
     """The pages about the deployment `demo` are read in their order. A reader may begin at any other page."""
-    pages = [page for page in guide_pages() if any(steps_of(page))]
+    pages = [page for page in list_guide_pages() if any(parse_steps(page))]
     about_demo = [
         page
         for page in pages
-        if any(" demo" in step.line for step in steps_of(page) if isinstance(step, Command))
+        if any(" demo" in step.line for step in parse_steps(page) if isinstance(step, Command))
     ]
     return [about_demo, *([page] for page in pages if page not in about_demo)]
 
@@ -97,7 +97,7 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
     mismatches = []
     for page in pages:
         outputs = []
-        for step in steps_of(page):
+        for step in parse_steps(page):
             if not isinstance(step, Command):
                 (tmp_path / step.path).parent.mkdir(exist_ok=True)
                 (tmp_path / step.path).write_text(step.text)

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.test_service import SERVICE, only_container
-from tests.support.backups import S3_KEYS, minio_variables
-from tests.support.machine import NETWORK, Machine, machines
+from tests.e2e.test_service import SERVICE, get_only_container
+from tests.support.backups import S3_KEYS, make_minio_environment
+from tests.support.machine import NETWORK, Machine, boot_machines
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
@@ -80,7 +80,7 @@ def assert_requires_certificate(host, prefix, endpoint):
 
 def bucket_on(machine):
     address = f"{machine.address}:9000"
-    variables = [f"--setenv={name}={value}" for name, value in minio_variables("/root").items()]
+    variables = [f"--setenv={name}={value}" for name, value in make_minio_environment("/root").items()]
     machine.run("systemd-run", *variables, require("minio"), "server", "--address", address, "/run/s3")
     ready = ("curl", "-sf", f"http://{address}/minio/health/cluster")
     wait_for(lambda: not machine.run(*ready, check=False).returncode, timeout_s=60, every_s=1, what="MinIO")
@@ -155,7 +155,7 @@ def follow_the_guide(lab):
 def lab():
     for name in ("root", "docker", "postgres", "patroni"):
         require(name)
-    with machines(["one", "two", "three", "four"]) as (*hosts, worker):
+    with boot_machines(["one", "two", "three", "four"]) as (*hosts, worker):
         lab = Lab(hosts, worker)
         follow_the_guide(lab)
         lab.token = typed(hosts[0], "dms people token admin").strip()
@@ -173,7 +173,7 @@ def test_etcd_and_patroni_refuse_a_workload(lab):
     lab.deploy_on(host, first, "neighbour")
     try:
         # BusyBox cannot present a certificate, so the machine's curl runs in the workload's network.
-        pid = host.run("docker", "inspect", "-f", "{{.State.Pid}}", only_container(host)).stdout.strip()
+        pid = host.run("docker", "inspect", "-f", "{{.State.Pid}}", get_only_container(host)).stdout.strip()
         in_workload = ("nsenter", "--target", pid, "--net")
         # Other hosts see the address of the workload's host, which an address filter would admit.
         assert_requires_certificate(host, in_workload, f"{first.address}:2380/version")
@@ -207,7 +207,7 @@ def test_etcd_and_patroni_have_the_same_cpu_weight_as_the_site(lab):
 
 
 def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
-    first, container = lab.hosts[0], only_container(lab.worker)
+    first, container = lab.hosts[0], get_only_container(lab.worker)
     assert lab.leader() is first
     first.run("ip", "link", "set", "eth0", "down")
     try:

@@ -37,8 +37,8 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
         "start_period": "1m",
         "response": {"value": "ok"},
     }
-    tree = working.ensemble(SERVE, healthcheck=check)
-    tree["allocations"]["two"] = working.ensemble("sleep 600", depends_on=["one"])["allocations"]["one"]
+    tree = working.make_ensemble(SERVE, healthcheck=check)
+    tree["allocations"]["two"] = working.make_ensemble("sleep 600", depends_on=["one"])["allocations"]["one"]
     tree["nodes"]["here"]["allocations"].append("two")
     done = live.cli("deploy", "-f", "-", "--wait", "--json", stdin=json.dumps(tree))
     deployment = json.loads(done.stdout)["id"]
@@ -52,7 +52,7 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
     assert "healthy" in live.cli("show", deployment).stdout
     assert {item["health"] for item in live.json("get", "allocations")["items"]} >= {"healthy", ""}
 
-    working.replaced(live, "worker", working.kill(live, "worker"))
+    working.wait_for_replacement(live, "worker", working.kill_process(live, "worker"))
     client = docker.from_env()
     (container,) = [
         found

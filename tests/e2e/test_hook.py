@@ -9,8 +9,8 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import IMAGE, images_brought, kill, leave_nothing, reached
-from tests.support.git_server import git, serving
+from tests.e2e.working import IMAGE, kill_process, list_site_images, remove_all_work, wait_for_status
+from tests.support.git_server import run_git, serve_repositories
 from tests.support.require import require
 from tests.support.services import wait_for
 
@@ -24,24 +24,24 @@ def curl(address: str, *words: str) -> str:
 
 def commit(folder: Path, text: str) -> None:
     (folder / "page").write_text(text)
-    git(folder, "add", ".")
-    git(folder, "commit", "-qm", text)
+    run_git(folder, "add", ".")
+    run_git(folder, "commit", "-qm", text)
 
 
 def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) -> None:
     require("docker")
     site, folder = window.site, tmp_path / "app"
-    git(tmp_path, "init", "-q", "-b", "main", "app")
+    run_git(tmp_path, "init", "-q", "-b", "main", "app")
     (folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY page /\n")
     commit(folder, "first")
-    with serving(tmp_path, login="ada:s3cr3t") as url:
+    with serve_repositories(tmp_path, login="ada:s3cr3t") as url:
         (compose := tmp_path / "compose.yaml").write_text(COMPOSE.format(address=f"{url}/app/.git#main"))
         (token := tmp_path / "token").write_text("ada:s3cr3t\n")
         site.cli(
             "secret", "set", "git." + url.removeprefix("http://").replace(":", "_"), "--file", str(token)
         )
         key = str(site.json("deploy", "-f", str(compose))["id"])
-        reached(site, key, "Running")
+        wait_for_status(site, key, "Running")
         address = site.cli("hook", "new", "pushed", "--no-pull").stdout.strip()
         page = window.open(f"/deployments/{key}/settings/")
         expect(page.locator("#hook")).to_contain_text("Nobody has called it yet")
@@ -58,7 +58,7 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         assert curl(address).endswith(" 404")
         commit(folder, "third")
         assert curl(renewed).endswith(" 202")
-        kill(site, "worker")  # the call is a row, which the next worker finds
+        kill_process(site, "worker")  # the call is a row, which the next worker finds
         expect(page.locator("#hook")).to_contain_text("version 3", timeout=120_000)
         assert curl(renewed).endswith(" 202")
         expect(page.locator("#hook")).to_contain_text("No change", timeout=120_000)
@@ -69,5 +69,5 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
     assert "/hooks/(hidden)" in logs
     assert address.rpartition("/")[2] not in logs
     assert "s3cr3t" not in logs
-    wait_for(lambda: len(images_brought(site, "-web")) == 3, timeout_s=60, what="the three images")
-    leave_nothing(site)
+    wait_for(lambda: len(list_site_images(site, "-web")) == 3, timeout_s=60, what="the three images")
+    remove_all_work(site)

@@ -15,14 +15,14 @@ from urllib.parse import quote, urlsplit
 import pytest
 from playwright.sync_api import Page
 
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
-from tests.e2e.working import ensemble, onboard_when_free
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.e2e.working import make_ensemble, onboard_when_free
 from tests.integration.proxies import nginx
 from tests.support import hostile_service
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
-from tests.support.web_service import PORT, web_image
+from tests.support.web_service import PORT, build_web_image
 
 pytestmark = pytest.mark.xdist_group("hostile")
 DOMAIN = "example.test"
@@ -33,14 +33,14 @@ def window(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
     """A browser in which somebody is logged in on a site with names for services."""
     folder: Path = tmp_path_factory.mktemp("tls")
     TlsProxy(folder)
-    secure = free_port()
+    secure = find_free_port()
     settings = {"DMS_PUBLIC_URL": f"https://dms.{DOMAIN}:{secure}", "DMS_APPS_DOMAIN": f"apps.{DOMAIN}"}
     flags = f"--host-resolver-rules=MAP *.{DOMAIN} 127.0.0.1", "--ignore-certificate-errors"
     with (
         running_site(settings) as site,
-        nginx(folder, secure, free_port(), site.document["port"]),
-        chromium(*flags) as browser,
-        visitor(browser, site) as opened,
+        nginx(folder, secure, find_free_port(), site.document["port"]),
+        run_chromium(*flags) as browser,
+        open_window(browser, site) as opened,
     ):
         onboard_when_free(site)
         log_in(opened)
@@ -51,7 +51,7 @@ def window(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
 
 def opened(window: Visitor, site: Site, image: str, name: str) -> Page:
     """Deploy the service, and open it as a person does."""
-    tree = ensemble("", image=image)
+    tree = make_ensemble("", image=image)
     one = tree["allocations"]["one"]
     del one["execution"]["cmd"]
     one["resources"] |= {"cpu": {"cores": 0.4}, "ram": {"size": "128MiB"}}
@@ -82,7 +82,7 @@ def heard(page: Page) -> list[dict[str, Any]]:
 
 def test_hostile_service_gets_no_login_cookie_or_access_to_other_services(window: Visitor) -> None:
     site = window.site
-    with web_image(hostile_service.__file__, tag="dms-test/hostile:1") as image:
+    with build_web_image(hostile_service.__file__, tag="dms-test/hostile:1") as image:
         other = opened(window, site, image, "victim")
         page = opened(window, site, image, "hostile")
         before = {

@@ -13,7 +13,7 @@ from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO
-from tests.support.curl import each_offer, posted
+from tests.support.curl import each_offer, post_with_curl
 from tests.support.site import Site
 
 
@@ -22,7 +22,7 @@ def test_the_rest_api_gets_the_body_of_a_request_that_offers_an_upgrade(site: Si
     own = site.ask("/dms/node/peers/self")["DID"]["uri"]
     headers = ("-H", f"Authorization: Bearer {site.token}", "-H", "Content-Type: application/json")
     body = json.dumps({"Who": own, "Can": "/dms"})
-    answers = posted(f"{site.url}/api/v1/dms/cap/check", [body] * 3, *offer, *headers)
+    answers = post_with_curl(f"{site.url}/api/v1/dms/cap/check", [body] * 3, *offer, *headers)
     assert [json.loads(answer).get("Why") for answer in answers] == ["this node itself"] * 3
     assert "Unsupported upgrade" not in site.log("web")
 
@@ -42,7 +42,9 @@ def test_the_actor_endpoint_gets_the_envelope_of_a_request_that_offers_an_upgrad
         ).sign(key)
         for nonce in (1, 2)
     ]
-    answers = posted(f"{site.url}/api/v1/actor/invoke", [one.to_json().decode() for one in questions], *offer)
+    answers = post_with_curl(
+        f"{site.url}/api/v1/actor/invoke", [one.to_json().decode() for one in questions], *offer
+    )
     assert [Envelope.parse(one.encode()).behavior for one in answers] == [one.reply_to for one in questions]
 
 

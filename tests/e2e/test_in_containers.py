@@ -21,9 +21,9 @@ from docker.models.containers import Container
 
 from tests.support import site_images
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.stock import PASSWORD
-from tests.support.wheel import listed_versions, locked_versions
+from tests.support.wheel import parse_pip_list, read_locked_versions
 from workers.executors.docker.causes import find_engine_start_time
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.xdist_group("in-containers")]
@@ -126,7 +126,7 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
         own = {
             "COMPOSE_PROJECT_NAME": f"dms-test-{secrets.token_hex(4)}",
             "DMS_HOME": str(folder / "home"),
-            "DMS_PORT": str(free_port()),
+            "DMS_PORT": str(find_free_port()),
             "DOCKER_SOCKET": os.environ.get("DOCKER_HOST", "/var/run/docker.sock").removeprefix("unix://"),
             "DOCKER_ROOT": engine.info()["DockerRootDir"],
         }
@@ -163,8 +163,8 @@ def test_the_superuser_logs_in_to_styled_pages(stack: Stack) -> None:
 
 
 def test_the_image_has_the_locked_packages_and_no_compiler(stack: Stack) -> None:
-    versions = listed_versions(stack.web("pip", "list", "--format", "json"))
-    assert locked_versions("requirements.txt", "requirements/p2p.txt").items() <= versions.items()
+    versions = parse_pip_list(stack.web("pip", "list", "--format", "json"))
+    assert read_locked_versions("requirements.txt", "requirements/p2p.txt").items() <= versions.items()
     stack.web("python", "-c", "import libp2p")
     assert stack.web("sh", "-c", "command -v gcc cc node; git --version").startswith("git version")
 

@@ -7,8 +7,8 @@ import json
 import pytest
 from websockets.sync.client import connect
 
-from tests.e2e.working import PATIENCE_S, deploy, ensemble, leave_nothing, reached
-from tests.support.envelopes import client_of
+from tests.e2e.working import PATIENCE_S, deploy, make_ensemble, remove_all_work, wait_for_status
+from tests.support.envelopes import make_rest_client
 from tests.support.owner import log_in_as_admin, submit_form
 from tests.support.require import ROOT, has, require
 from tests.support.services import wait_for
@@ -34,7 +34,7 @@ def site(executor):
         wait_for(lambda: site.read("/nodes/")["items"][0]["executors"], what="the node's executors")
         site.cli("machines", "onboard", "--cpu", "1", "--ram", "512MiB", "--disk", "1GiB", "--no-gpu")
         yield site
-        leave_nothing(site)
+        remove_all_work(site)
 
 
 def open_socket(site, path):
@@ -55,20 +55,20 @@ def test_the_command_line_runs_the_example_and_frees_its_resources(site, executo
 
 
 def test_rest_starts_stops_and_deletes_a_service(site, executor):
-    request = {"name": "by-rest", "ensemble": json.dumps(ensemble(SERVICE, executor=executor))}
-    with client_of(site, site.token) as api:
+    request = {"name": "by-rest", "ensemble": json.dumps(make_ensemble(SERVICE, executor=executor))}
+    with make_rest_client(site, site.token) as api:
         api.post("/deployments/", json=request).raise_for_status()
         deployment = api.get("/deployments/by-rest/").json()["id"]
-        reached(site, deployment, "Running")
+        wait_for_status(site, deployment, "Running")
         api.post("/deployments/by-rest/stop/").raise_for_status()
-        reached(site, deployment, "Completed")
+        wait_for_status(site, deployment, "Completed")
         api.delete("/deployments/by-rest/").raise_for_status()
         assert api.get("/deployments/by-rest/").status_code == 404
 
 
 def test_websockets_stream_a_service_log_and_announce_its_stop_by_the_admin(site, executor):
-    deployment = deploy(site, ensemble(SERVICE, executor=executor))
-    reached(site, deployment, "Running")
+    deployment = deploy(site, make_ensemble(SERVICE, executor=executor))
+    wait_for_status(site, deployment, "Running")
     (allocation,) = site.read("/allocations/", deployment=deployment)["items"]
     group = f"deployment.{deployment}"
     with (
@@ -83,4 +83,4 @@ def test_websockets_stream_a_service_log_and_announce_its_stop_by_the_admin(site
         action = {"action": "shut_down", "_selected_action": deployment}
         assert "is being shut down" in submit_form(browser, "/admin/deployments/deployment/", action).text
         assert json.loads(live.recv(PATIENCE_S)) == {"changed": [group]}
-        reached(site, deployment, "Completed")
+        wait_for_status(site, deployment, "Completed")

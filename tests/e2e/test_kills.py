@@ -8,7 +8,7 @@ import docker
 import pytest
 
 from tests.e2e import working
-from tests.integration.docker_registry import push, registry, relay
+from tests.integration.docker_registry import push, run_registry, run_relay
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -29,19 +29,19 @@ def live(site: Site) -> Site:
 def services(live: Site) -> dict[str, str]:
     """One service in a container, one in a sandbox: deployment by executor; they run through all the kills."""
     found = {
-        name: working.deploy(live, working.ensemble("sleep 600", executor=name))
+        name: working.deploy(live, working.make_ensemble("sleep 600", executor=name))
         for name in ("docker", "process")
     }
     for deployment in found.values():
-        working.reached(live, deployment, "Running")
+        working.wait_for_status(live, deployment, "Running")
     return found
 
 
 def unharmed(site: Site, services: dict[str, str]) -> dict[str, object]:
     """Return by what one would notice that a service had been started again."""
-    state: dict[str, object] = {"containers": working.containers(services["docker"])}
+    state: dict[str, object] = {"containers": working.list_containers(services["docker"])}
     for deployment in services.values():
-        shown = working.info(site, deployment)
+        shown = working.get_deployment_info(site, deployment)
         (allocation,) = shown["Allocations"]
         assert (shown["Status"], allocation["status"], allocation["attempt"]) == ("Running", "running", 1)
         state[deployment] = (allocation["execution_id"], allocation["started_at"])
@@ -55,30 +55,33 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
     require("registry")
     before = unharmed(live, services)
     client = docker.from_env()
-    ending = working.deploy(live, working.ensemble(ENDS, kind="task"))
-    working.reached(live, ending, "Running")
-    with registry(tmp_path) as store, relay(store.port, 2 << 20) as slow:
+    ending = working.deploy(live, working.make_ensemble(ENDS, kind="task"))
+    working.wait_for_status(live, ending, "Running")
+    with run_registry(tmp_path) as store, run_relay(store.port, 2 << 20) as slow:
         push(client, f"{store.host}/app:1", size=6 << 20)
-        tree = working.ensemble(["/no-such-program"], image=f"{slow.host}/app:1")
+        tree = working.make_ensemble(["/no-such-program"], image=f"{slow.host}/app:1")
         pulling = working.deploy(live, tree)
         wait_for(
-            lambda: any("image" in row["progress"] for row in working.info(live, pulling)["Allocations"]),
+            lambda: any(
+                "image" in row["progress"]
+                for row in working.get_deployment_info(live, pulling)["Allocations"]
+            ),
             what="the pull",
         )
-        worker = working.node_worker(live)
-        pid = working.kill(live, worker)
-        dying = client.containers.get(working.containers(ending)[0])
+        worker = working.get_node_worker(live)
+        pid = working.kill_process(live, worker)
+        dying = client.containers.get(working.list_containers(ending)[0])
         dying.exec_run(["touch", "/tmp/go"])
         dying.wait()  # it ends while no worker lives
-        submitted = working.deploy(live, working.ensemble("true", kind="task", executor="process"))
-        working.replaced(live, worker, pid)
-        working.reached(live, submitted, "Completed")
-        failed = working.reached(live, pulling, "Failed")
+        submitted = working.deploy(live, working.make_ensemble("true", kind="task", executor="process"))
+        working.wait_for_replacement(live, worker, pid)
+        working.wait_for_status(live, submitted, "Completed")
+        failed = working.wait_for_status(live, pulling, "Failed")
         (pulled,) = failed["Allocations"]
         assert (pulled["reason"], pulled["attempt"]) == ("start_failed", 1), pulled
         client.images.remove(f"{slow.host}/app:1", force=True)
     client.close()
-    (ended,) = working.reached(live, ending, "Failed")["Allocations"]
+    (ended,) = working.wait_for_status(live, ending, "Failed")["Allocations"]
     assert (ended["reason"], ended["exit_code"], ended["attempt"]) == ("exit_code", 5, 1)
     assert live.cli("logs", ending).stdout == "begun\ndone\n"
     assert unharmed(live, services) == before
@@ -86,32 +89,35 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
 
 def test_killed_broker_loses_wakeups_but_no_work(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
-    pid = working.kill(live, "redis")
+    pid = working.kill_process(live, "redis")
     submitted = [
-        working.deploy(live, working.ensemble("true", kind="task", executor="process")) for _ in range(3)
+        working.deploy(live, working.make_ensemble("true", kind="task", executor="process")) for _ in range(3)
     ]
-    working.replaced(live, "redis", pid)
+    working.wait_for_replacement(live, "redis", pid)
     for deployment in submitted:
-        working.reached(live, deployment, "Completed")
+        working.wait_for_status(live, deployment, "Completed")
     assert unharmed(live, services) == before
 
 
 def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Site) -> None:
     names = [f"a{number}" for number in range(CROWD)]
-    one = working.ensemble("sleep 600", executor="process")["allocations"]["one"]
+    one = working.make_ensemble("sleep 600", executor="process")["allocations"]["one"]
     one["resources"]["cpu"]["cores"] = 0.01
     tree = {"allocations": dict.fromkeys(names, one), "nodes": {"here": {"allocations": names}}}
     deployment = working.deploy(live, tree)
-    shown = working.reached(live, deployment, "Running")
+    shown = working.wait_for_status(live, deployment, "Running")
     assert {item["status"] for item in shown["Manifest"]["allocations"].values()} == {"running"}
     working.call(live, "shutdown", ID=deployment)
     wait_for(
-        lambda: any(item["status"] == "terminated" for item in working.info(live, deployment)["Allocations"]),
+        lambda: any(
+            item["status"] == "terminated"
+            for item in working.get_deployment_info(live, deployment)["Allocations"]
+        ),
         what="the first that is stopped",
     )
-    worker = working.node_worker(live)
-    working.replaced(live, worker, working.kill(live, worker))
-    ended = working.reached(live, deployment, "Completed")["Allocations"]
+    worker = working.get_node_worker(live)
+    working.wait_for_replacement(live, worker, working.kill_process(live, worker))
+    ended = working.wait_for_status(live, deployment, "Completed")["Allocations"]
     assert [item["status"] for item in ended] == ["terminated"] * CROWD
     assert {item["attempt"] for item in ended} == {1}
 
@@ -119,9 +125,9 @@ def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Sit
 def test_services_outlive_a_site_restart_and_are_adopted(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
     live.cli("down")
-    assert working.containers(services["docker"]) == before["containers"]
+    assert working.list_containers(services["docker"]) == before["containers"]
     live.up()
     assert unharmed(live, services) == before
     working.shut_down(live, *services.values())
-    assert working.containers(services["docker"]) == []
+    assert working.list_containers(services["docker"]) == []
     wait_for(lambda: working.no_network(live, services["docker"]), what="the network's removal")

@@ -14,12 +14,12 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.e2e.working import IMAGE, containers, leave_nothing, onboard_when_free
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.working import IMAGE, list_containers, onboard_when_free, remove_all_work
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
-from tests.support.workers import Machines, machines
+from tests.support.workers import Machines, run_machines
 
 PEOPLE = [f"student{number}" for number in range(10)]
 WORK = ("notebook", "database", "training-with-a-long-and-telling-name", "web")
@@ -53,7 +53,7 @@ def busy_lab() -> Iterator[Machines]:
     """Run the lab with all its deployments."""
     for what in ("assets", "docker", "postgres", "redis"):
         require(what)
-    with machines() as found:
+    with run_machines() as found:
         site = found.host
         for name in ("gpu", "rack"):
             found.join(name)
@@ -86,7 +86,7 @@ def busy_lab() -> Iterator[Machines]:
         finally:
             for row in site.read("/deployments/", limit=100)["items"]:
                 site.cli("cancel", row["id"], check=False)
-            leave_nothing(site)
+            remove_all_work(site)
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +109,7 @@ def counted(site: Site) -> dict[tuple[str, str, str], float]:
     sums: Counter[tuple[str, str, str]] = Counter()
     # Old engines take a second for each container.
     with closing(docker.from_env(timeout=120)) as client, ThreadPoolExecutor(8) as pool:
-        found = pool.map(lambda key: client.api.stats(*containers(key), stream=False), places)
+        found = pool.map(lambda key: client.api.stats(*list_containers(key), stream=False), places)
         for place, stats in zip(places.values(), found, strict=True):
             memory = stats["memory_stats"]
             droppable = memory["stats"].get("total_inactive_file", memory["stats"].get("inactive_file", 0))
@@ -145,7 +145,7 @@ def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
     wait_for(
         lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == 40, timeout_s=60, what="usage"
     )
-    with chromium() as browser, visitor(browser, lab) as window:
+    with run_chromium() as browser, open_window(browser, lab) as window:
         log_in(window)
         page = window.open("/usage/?by=node")
         page.get_by_role("link", name="Who uses gpu").click()
@@ -163,7 +163,7 @@ def test_pages_with_much_data_are_accessible_and_do_not_overflow(lab: Site, widt
     nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
     lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]
     usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment", "deployment&period=week")]
-    with chromium() as browser, visitor(browser, lab, width=width, theme=theme) as window:
+    with run_chromium() as browser, open_window(browser, lab, width=width, theme=theme) as window:
         log_in(window)
         for path in (*lists, *usage, *nodes[:2], "/admin/deployments/deployment/"):
             window.open(path)

@@ -13,13 +13,13 @@ import pytest
 
 from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import WEB, deploy, peer_of, shut, status, written
+from tests.integration.test_across import WEB, deploy, get_peer_id, get_status, shut_down, write_ensemble
 from tests.support.namespaces import MOCK_PORT, Mock, Namespace
-from tests.support.remains import remains
+from tests.support.remains import list_leftovers
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
-from tests.support.world import BEYOND, INTERNET_NAME, name_server
+from tests.support.testbed import Bed, BedSite, create_testbed
+from tests.support.world import BEYOND, INTERNET_NAME, run_name_server
 from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(600)
@@ -45,8 +45,8 @@ class Lent:
 
     def ensemble(self, folder: Path, script: str = "exec sleep 3600", **more: Any) -> str:
         service = WEB | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", script]}}
-        node = {"allocations": ["web"], "peer": peer_of(self.owner), "failure_recovery": "restart"}
-        return written(folder, {"allocations": {"web": service}, "nodes": {"one": node}, **more})
+        node = {"allocations": ["web"], "peer": get_peer_id(self.owner), "failure_recovery": "restart"}
+        return write_ensemble(folder, {"allocations": {"web": service}, "nodes": {"one": node}, **more})
 
     def reached(self, key: str) -> set[str]:
         """Return the places that answer the container of a deployment."""
@@ -64,10 +64,10 @@ class Lent:
 @pytest.fixture(scope="module")
 def lent() -> Iterator[Lent]:
     require("nft")
-    with made("--nodes", "2", "--lans") as bed, ExitStack() as stack:
+    with create_testbed("--nodes", "2", "--lans") as bed, ExitStack() as stack:
         plan = require_running_testbed(bed.folder).plan
         machine = plan.sites[1]
-        stack.enter_context(name_server(machine))
+        stack.enter_context(run_name_server(machine))
         stack.enter_context(Namespace(plan.hub).serving("internet"))
         stack.enter_context(Namespace(machine.netns).serving("machine"))
         lan = stack.enter_context(Namespace(machine.lan_netns).serving("lan"))
@@ -86,7 +86,7 @@ def work(lent: Lent, tmp_path: Path) -> Iterator[str]:
     """A deployment of the guest."""
     key = deploy(lent.guest, lent.ensemble(tmp_path))["id"]
     yield key
-    shut(lent.guest, key)
+    shut_down(lent.guest, key)
 
 
 def test_a_guest_reaches_only_the_internet_and_the_owner_everything(
@@ -95,7 +95,7 @@ def test_a_guest_reaches_only_the_internet_and_the_owner_everything(
     own = deploy(lent.owner, lent.ensemble(tmp_path))["id"]
     assert lent.reached(own) == EVERYTHING
     assert lent.reached(work) == {"internet"}
-    shut(lent.owner, own)
+    shut_down(lent.owner, own)
 
 
 def test_owner_allows_and_withdraws_addresses_for_a_running_guest(lent: Lent, work: str) -> None:
@@ -115,7 +115,7 @@ def test_egress_none_blocks_all_outgoing_traffic(lent: Lent, tmp_path: Path) -> 
     for site in lent.bed.sites:
         key = deploy(site, lent.ensemble(tmp_path, egress="none"))["id"]
         assert lent.reached(key) == set()
-        shut(site, key)
+        shut_down(site, key)
 
 
 def test_guest_cannot_change_the_firewall_rules(lent: Lent, work: str) -> None:
@@ -132,7 +132,7 @@ def test_no_packet_of_a_guest_reaches_the_lan_over_restarts(lent: Lent, tmp_path
     for what in ((), ("--engine",), ("--machine",)):
         lent.bed.cli("kill", lent.owner.name, *what)
         lent.bed.cli("start", lent.owner.name)
-        wait_for(lambda: status(lent.guest, key) == "Running", what="Running", timeout_s=120)
+        wait_for(lambda: get_status(lent.guest, key) == "Running", what="Running", timeout_s=120)
         lent.comes_to_reach(key, {"internet"})
     assert lent.lan.arrivals == []
     # The control: the same loop is seen as soon as the owner allows it.
@@ -140,10 +140,10 @@ def test_no_packet_of_a_guest_reaches_the_lan_over_restarts(lent: Lent, tmp_path
     lent.owner.cli("firewall", "allow", router)
     wait_for(lambda: lent.lan.arrivals, what="a knock")
     lent.owner.cli("firewall", "withdraw", router)
-    shut(lent.guest, key)
+    shut_down(lent.guest, key)
 
 
 def test_no_rule_is_left_when_the_site_stops_without_guests(lent: Lent) -> None:
-    assert "rules" in remains(lent.owner)
+    assert "rules" in list_leftovers(lent.owner)
     lent.owner.cli("down")
-    assert remains(lent.owner) == {"ports": [f"*:{MOCK_PORT}"] * 2}  # the mock server's
+    assert list_leftovers(lent.owner) == {"ports": [f"*:{MOCK_PORT}"] * 2}  # the mock server's

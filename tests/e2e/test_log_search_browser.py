@@ -6,8 +6,8 @@ import json
 
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.working import deploy, ensemble, reached
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.working import deploy, make_ensemble, wait_for_status
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -19,8 +19,8 @@ SCRIPT = (
 
 
 def test_whole_log_is_searchable_and_deleted_with_its_deployment(site: Site, browser: Browser) -> None:
-    key = deploy(site, ensemble(SCRIPT, kind="task", executor="process"))
-    reached(site, key, "Completed")
+    key = deploy(site, make_ensemble(SCRIPT, kind="task", executor="process"))
+    wait_for_status(site, key, "Completed")
     found = site.cli("logs", key, "--search", "NEEDLE", "--ignore-case", "--timestamps").stdout
     assert found.endswith("Z needle-at-the-start\n") and found.count("\n") == 1
     assert site.cli("logs", key, "--since", "1ms").stdout == ""
@@ -29,7 +29,7 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(site: Site, bro
     exported = site.cli("get", "events", "--deployment", key, "--kind", "status", "--export", "jsonl").stdout
     assert {json.loads(line)["kind"] for line in exported.splitlines()} == {"status"}
     assert site.json("prune", "--before", "7d", "--dry-run")["Total"] == 0
-    with visitor(browser, site, width=390) as window:
+    with open_window(browser, site, width=390) as window:
         log_in(window)
         page = window.open(f"/deployments/{key}/logs/")
         text = page.locator("#log-text")

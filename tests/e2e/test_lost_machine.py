@@ -13,12 +13,12 @@ import psutil
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.e2e.working import IMAGE, column, kill, node_worker, onboard_when_free
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.working import IMAGE, get_node_worker, kill_process, onboard_when_free, query_column
 from tests.support import postgres_image
-from tests.support.backups import S3_KEYS, damage, s3_server, sftp_server
+from tests.support.backups import S3_KEYS, damage_repository, run_s3_server, run_sftp_server
 from tests.support.require import require
-from tests.support.services import postgres_cluster, wait_for
+from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site
 
 pytestmark = pytest.mark.timeout(900)
@@ -45,10 +45,10 @@ WRITER = """while :; do psql -qc "insert into moves select n from generate_serie
 def place(kind: str, folder: Path) -> Iterator[tuple[str, ...]]:
     """Yield the address of a repository with the options that reach it."""
     if kind == "s3":
-        with s3_server(folder) as address:
+        with run_s3_server(folder) as address:
             yield (address,)
     elif kind == "sftp":
-        with sftp_server(folder) as (address, key, host_key):
+        with run_sftp_server(folder) as (address, key, host_key):
             yield (address, "--ssh-key", str(key), "--host-key", host_key)
     else:
         yield (str(folder),)
@@ -89,9 +89,7 @@ def test_the_site_comes_back_from_its_repository_and_key_alone(
     with ExitStack() as stack:
 
         def empty_machine() -> dict[str, str]:
-            own = (
-                {"DATABASE_URL": stack.enter_context(postgres_cluster())} if database == "postgresql" else {}
-            )
+            own = {"DATABASE_URL": stack.enter_context(run_postgres())} if database == "postgresql" else {}
             return S3_KEYS | own
 
         def inside(service: str, *command: str) -> str:
@@ -160,10 +158,10 @@ def test_damaged_repository_fails_the_restore_test_and_notifies_the_operator(tmp
     with with_a_volume(tmp_path) as (site, key):
         site.cli("backups", "now")
         assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
-        damage(tmp_path)
+        damage_repository(tmp_path)
         failed = site.cli("backups", "prove", check=False)
         assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
-        told = column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
+        told = query_column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
         assert told == ["The restore test of the backups failed: The repository is damaged."]
         assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
         assert key not in site.log("worker") + site.log("web")
@@ -209,7 +207,7 @@ def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_pa
             "0",
         )
         wait_for(saving, timeout_s=WAIT_S, what="restic on the volume", every_s=0.05)
-        kill(site, node_worker(site))
+        kill_process(site, get_node_worker(site))
         site.cli("backups", "set", "--schedule", "")
         assert proved(site)["Faults"] == []
         in_volume(site, "rm noise")
@@ -228,7 +226,7 @@ def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_repo
         assert all(
             f"part {number} of 4" in one and "1 of 2 volumes" in one for number, one in enumerate(said, 1)
         )
-        assert sorted(column(site, "select name from node_snapshot where proved_at is not null")) == [
+        assert sorted(query_column(site, "select name from node_snapshot where proved_at is not null")) == [
             "",
             "more",
             "rows",
@@ -245,7 +243,7 @@ def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_repo
 
 def test_page_sets_up_backups_and_shows_the_first_backup_and_restore_test(tmp_path: Path) -> None:
     require("restic")
-    with running_site() as site, chromium() as browser, visitor(browser, site, width=390) as window:
+    with running_site() as site, run_chromium() as browser, open_window(browser, site, width=390) as window:
         log_in(window)
         page = window.open("/backups/")
         page.get_by_label("Address").fill(str(tmp_path))

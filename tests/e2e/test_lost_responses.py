@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.e2e.working import IMAGE, column, deploy, ensemble, leave_nothing
+from tests.e2e.working import IMAGE, deploy, make_ensemble, query_column, remove_all_work
 from tests.support.lossy_proxy import run_lossy_proxy
 
 
@@ -12,7 +12,7 @@ from tests.support.lossy_proxy import run_lossy_proxy
 def proxy(site):
     with run_lossy_proxy(site.url) as running:
         yield running
-    leave_nothing(site)
+    remove_all_work(site)
 
 
 @pytest.fixture
@@ -31,14 +31,17 @@ def project(tmp_path):
 @pytest.mark.timeout(600)
 def test_fifty_submissions_create_fifty_jobs(site, proxy, laptop, project):
     # The jobs wait for this one, which spares fifty containers.
-    first = deploy(site, ensemble("trap exit TERM; while :; do sleep 1; done", kind="task"))
+    first = deploy(site, make_ensemble("trap exit TERM; while :; do sleep 1; done", kind="task"))
     names = [f"job-{number:02}" for number in range(50)]
     for name in names:
         (project / "input").write_text(name)
         laptop.cli(
             "run", "--detach", "--after", first, "--name", name, "--upload", str(project), IMAGE, "true"
         )
-    assert column(site, "SELECT name FROM deployments_deployment WHERE id != ? ORDER BY name", first) == names
+    assert (
+        query_column(site, "SELECT name FROM deployments_deployment WHERE id != ? ORDER BY name", first)
+        == names
+    )
     assert proxy.dropped.count("/api/v1/dms/node/deployment/new") >= len(names) // 2
     assert "/api/v1/dms/node/deployment/files/add" in proxy.dropped
 
@@ -50,4 +53,4 @@ def test_attached_run_returns_its_output_and_results(site, laptop, project, tmp_
         "run", "--keep", "--name", "attached", *files, IMAGE, "sh", "-c", "mkdir -p out; tee out/model <input"
     )
     assert done.stdout == (tmp_path / "out" / "model").read_text() == "weights\n"
-    assert len(column(site, "SELECT id FROM deployments_deployment WHERE name = ?", "attached")) == 1
+    assert len(query_column(site, "SELECT id FROM deployments_deployment WHERE name = ?", "attached")) == 1

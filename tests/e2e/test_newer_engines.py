@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.browser import chromium, log_in, visitor
+from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.e2e.working import IMAGE, onboard_when_free
 from tests.launcher.newer.running import newer_engine
 from tests.support.require import require
@@ -44,7 +44,7 @@ volumes: {data: {}}
 def opened(site: Site) -> str:
     """Return the text that a browser shows at the address of `web`."""
     address = site.json("open", "shop", "web", "--no-browser")["address"]
-    with chromium() as browser, visitor(browser, site) as window:
+    with run_chromium() as browser, open_window(browser, site) as window:
         log_in(window)
         window.page.goto(address)
         return window.page.inner_text("body")

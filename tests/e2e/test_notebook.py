@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from tests.e2e.browser import Visitor, shown_deployment, visitor
+from tests.e2e.browser import Visitor, open_window, wait_for_deployment_page
 from tests.e2e.test_open_elsewhere import sites as sites  # noqa: PLC0414 - a fixture
 from tests.e2e.working import onboard_when_free, shut_down
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from tests.support.site import Site
 from workers.images.base_files import build_host_tools_layer, list_shared_libraries
@@ -68,7 +68,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     for library in list_shared_libraries(packages.rglob("*.so*")):
         if packages not in library.parents:
             layer.copy(library)
-    engine = client()
+    engine = connect_to_engine()
     base = "dms-test/machine-of-tests"
     (folder / "Dockerfile").write_text(DOCKERFILE.format(base=f"{base}:1"))
     (folder / "start-notebook.py").write_text(START)
@@ -83,7 +83,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         engine.close()
 
 
-def signed_up(window: Visitor, name: str, role: str) -> Page:
+def sign_up(window: Visitor, name: str, role: str) -> Page:
     """Accept an invitation as somebody who is new here."""
     window.page.goto(window.site.json("user", "invite", "--role", role)["link"])
     window.page.get_by_label("Name").fill(name)
@@ -106,10 +106,10 @@ def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
         page.get_by_role("checkbox", name="run my work").check()
         page.get_by_role("button", name="Deploy", exact=True).click()
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
-    return shown_deployment(page)
+    return wait_for_deployment_page(page)
 
 
-def opened(window: Visitor, deployment: str) -> Page:
+def open_notebook(window: Visitor, deployment: str) -> Page:
     """Open the notebook with its button."""
     page = window.open(f"/deployments/{deployment}/")
     with window.context.expect_page() as found:
@@ -124,9 +124,13 @@ def test_newly_invited_users_share_one_notebook(
     sites: tuple[Site, Site], browser: Browser, image: str, place: str
 ) -> None:
     site = sites[0] if place != "here" else sites[1]
-    with visitor(browser, site) as ada, visitor(browser, site) as bob, visitor(browser, site) as eve:
+    with (
+        open_window(browser, site) as ada,
+        open_window(browser, site) as bob,
+        open_window(browser, site) as eve,
+    ):
         pages = [
-            signed_up(window, name, "deployer") for window, name in ((ada, "ada"), (bob, "bob"), (eve, "eve"))
+            sign_up(window, name, "deployer") for window, name in ((ada, "ada"), (bob, "bob"), (eve, "eve"))
         ]
         site.cli("team", "add", "lab")
         site.cli("team", "add", "lab/notebooks")
@@ -134,7 +138,7 @@ def test_newly_invited_users_share_one_notebook(
             site.cli("team", "member", "lab", name, "member")
             site.cli("team", "member", "lab/notebooks", name, role)
         made = deployed(ada, "lab/notebooks", elsewhere=place != "here")
-        lab = opened(ada, made)
+        lab = open_notebook(ada, made)
         lab.locator(".jp-LauncherCard[data-category='Notebook']").first.click()
         expect(lab.get_by_text("Python 3 (ipykernel) | Idle")).to_be_visible(timeout=120_000)
         lab.locator(".jp-Notebook .cm-content").first.click()
@@ -148,7 +152,7 @@ def test_newly_invited_users_share_one_notebook(
             files.get_by_role("link", name="Download out.txt").click()
         assert download.value.path().read_text() == "from the cell"
 
-        same = opened(bob, made)
+        same = open_notebook(bob, made)
         assert same.url.split("/lab")[0] == lab.url.split("/lab")[0]
         same.goto(f"{same.url.split('/lab')[0]}/lab/tree/Untitled.ipynb")
         expect(same.locator(".jp-Notebook")).to_be_visible()
@@ -174,7 +178,7 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         place.click()
 
     site.cli("user", "add", "joe", "--role", "viewer")
-    with visitor(browser, site) as mia:
+    with open_window(browser, site) as mia:
         page = mia.page
         page.goto(site.json("user", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name").fill("mia")
@@ -204,15 +208,15 @@ def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still
     other, site = sites
     onboard_when_free(other)
     try:
-        with visitor(browser, site) as uma, visitor(browser, site) as val:
+        with open_window(browser, site) as uma, open_window(browser, site) as val:
             site.cli("team", "add", "moving")
             site.cli("team", "add", "moving/notebooks")
             for window, name in ((uma, "uma"), (val, "val")):
-                signed_up(window, name, "deployer")
+                sign_up(window, name, "deployer")
                 site.cli("team", "member", "moving", name, "member")
                 site.cli("team", "member", "moving/notebooks", name, "deployer")
             made = deployed(uma, "moving/notebooks")
-            lab = opened(val, made)
+            lab = open_notebook(val, made)
             token = site.ask("/dms/token/new", User="uma", Name="test")["Token"]
             site.cli(
                 "accept-site", site.read("/peers/")["items"][0]["did"], "--url", site.url, "--token", token

@@ -13,7 +13,7 @@ from playwright.sync_api import expect
 
 from tests.e2e import working
 from tests.e2e.browser import Visitor
-from tests.support.receivers import HOST, Webhooks
+from tests.support.receivers import HOST, WebhookReceiver
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -34,7 +34,7 @@ SMALL = ("--cpu", "0.05", "--ram", "64MiB", "--disk", "64MiB")
 class Listener:
     """The admin's webhook."""
 
-    hooks: Webhooks
+    hooks: WebhookReceiver
     secret: str
     # The library refuses a signature after five minutes, so each request is verified once, when it is new.
     verified: list = field(default_factory=list)
@@ -56,17 +56,17 @@ def site() -> Iterator[Site]:
     with running_site(QUICK) as running:
         working.onboard_when_free(running)
         yield running
-        working.leave_nothing(running)
+        working.remove_all_work(running)
 
 
 @pytest.fixture(scope="module")
 def listener(site: Site) -> Iterator[Listener]:
-    with Webhooks() as hooks:
+    with WebhookReceiver() as hooks:
         yield Listener(hooks, site.ask("/dms/notice/channel/add", Name="hook", SecretURL=hooks.url)["Secret"])
 
 
 def named(name: str, command: str, kind: str = "task", **changes: Any) -> dict[str, Any]:
-    return working.ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
+    return working.make_ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
 
 
 def test_only_unwatched_runs_send_notices(
@@ -79,7 +79,7 @@ def test_only_unwatched_runs_send_notices(
     site.cli("deploy", "-f", str(file), "--wait")
 
     shown = working.deploy(site, named("shown", "until [ -e /tmp/go ]; do sleep 0.2; done; exit 4"))
-    working.reached(site, shown, "Running")
+    working.wait_for_status(site, shown, "Running")
     page = window.open(f"/deployments/{shown}/logs/")
     page.wait_for_selector("html[data-live=on]")
     site.cli("exec", shown, "one", "--", "touch", "/tmp/go", check=False)
@@ -94,8 +94,8 @@ def test_only_unwatched_runs_send_notices(
 
 def test_end_notice_is_delivered_after_site_and_receiver_were_down(site: Site, listener: Listener) -> None:
     listener.hooks.down()
-    working.reached(site, working.deploy(site, named("night", "exit 1")), "Failed")
-    working.kill(site, working.node_worker(site))
+    working.wait_for_status(site, working.deploy(site, named("night", "exit 1")), "Failed")
+    working.kill_process(site, working.get_node_worker(site))
     site.cli("down")
     site.up()
     wait_for(
@@ -118,7 +118,7 @@ def test_each_service_problem_sends_one_notice(site: Site, listener: Listener) -
     listener.hears("loop", "restarting")
 
     web = working.deploy(site, named("web", "exec sleep 900", "service"))
-    working.reached(site, web, "Running")
+    working.wait_for_status(site, web, "Running")
     working.call(site, "update", ID=web, Ensemble=json.dumps(named("web", "exit 2", "service")))
     listener.hears("web", "went_back")
     assert listener.about("loop") == ["restarting"]

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from capabilities.config.numbers import NUMBERS
 from tests.e2e.browser import Visitor
-from tests.support.receivers import Webhooks
+from tests.support.receivers import WebhookReceiver
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -18,14 +18,14 @@ CHANNEL = "/dms/notice/channel"
 
 
 @pytest.fixture
-def hooks(site: Site) -> Iterator[Webhooks]:
-    with Webhooks() as receiver:
+def hooks(site: Site) -> Iterator[WebhookReceiver]:
+    with WebhookReceiver() as receiver:
         yield receiver
     for one in site.ask(f"{CHANNEL}/list")["Channels"][2:]:
         site.ask(f"{CHANNEL}/remove", Name=one["Name"])
 
 
-def test_the_command_line_adds_and_tests_a_webhook(site: Site, hooks: Webhooks) -> None:
+def test_the_command_line_adds_and_tests_a_webhook(site: Site, hooks: WebhookReceiver) -> None:
     secret = site.json("notice", "add", "ci", "--kinds", "failed", stdin=f"{hooks.url}\n")["Secret"]
     assert site.cli("notice", "test", "ci").stdout == "delivered: status 204\n"
     assert hooks.got[0].verified(secret)["data"]["url"] == f"{site.url}/notices/channels/"
@@ -34,13 +34,13 @@ def test_the_command_line_adds_and_tests_a_webhook(site: Site, hooks: Webhooks) 
     assert "status 500" in site.cli("notice", "log", "ci").stdout
 
 
-def test_the_slow_receivers_of_one_person_delay_nobody_else(site: Site, hooks: Webhooks) -> None:
+def test_the_slow_receivers_of_one_person_delay_nobody_else(site: Site, hooks: WebhookReceiver) -> None:
     site.ask("/dms/user/add", Name="slow", Role="viewer")
     token = site.ask("/dms/token/new", User="slow", Name="test")["Token"]
     site.ask(f"{CHANNEL}/add", Name="ci", SecretURL=hooks.url)
     headers = {"Authorization": f"Bearer {token}"}
     with (
-        Webhooks() as slow,
+        WebhookReceiver() as slow,
         httpx.Client(base_url=f"{site.url}/api/v1", headers=headers, trust_env=False) as http,
     ):
         slow.slow = True
@@ -57,7 +57,7 @@ def test_the_slow_receivers_of_one_person_delay_nobody_else(site: Site, hooks: W
 
 
 def test_an_open_page_shows_a_new_notice_and_the_outcome_of_a_test(
-    site: Site, window: Visitor, hooks: Webhooks
+    site: Site, window: Visitor, hooks: WebhookReceiver
 ) -> None:
     site.ask("/dms/notice/read")
     page = window.open("/notices/channels/")

@@ -9,10 +9,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.working import PATIENCE_S, deploy, ensemble, onboard_when_free, reached, shut_down
-from tests.support.collector import collector
-from tests.support.elastic import elastic
-from tests.support.envelopes import client_of
+from tests.e2e.working import PATIENCE_S, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.collector import run_collector
+from tests.support.elastic import run_elastic
+from tests.support.envelopes import make_rest_client
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -32,18 +32,18 @@ def lines(site: Site, process: str) -> list[dict[str, Any]]:
 
 def complete(site: Site) -> None:
     """Have a task done."""
-    reached(site, deploy(site, ensemble("true", kind="task", executor="process")), "Completed")
+    wait_for_status(site, deploy(site, make_ensemble("true", kind="task", executor="process")), "Completed")
 
 
 def test_request_id_appears_in_the_logs_of_every_process(observed: Site) -> None:
-    tree = json.dumps(ensemble("echo hi; sleep 600", executor="process"))
-    with client_of(observed, observed.token) as http:
+    tree = json.dumps(make_ensemble("echo hi; sleep 600", executor="process"))
+    with make_rest_client(observed, observed.token) as http:
         answer = http.post(
             "/dms/node/deployment/new", json={"Ensemble": tree}, headers={"X-Request-ID": "follow-me"}
         )
     assert answer.headers["X-Request-ID"] == "follow-me"
     key = answer.json()["EnsembleID"]
-    reached(observed, key, "Running")
+    wait_for_status(observed, key, "Running")
     mine = {
         process: [line for line in lines(observed, process) if line.get("request") == "follow-me"]
         for process in ("web", "worker")
@@ -54,14 +54,14 @@ def test_request_id_appears_in_the_logs_of_every_process(observed: Site) -> None
     did = observed.json("status")["did"]
     assert {line["node"] for line in moves} == {did}
     assert {line["process"] for line in moves} == {"worker"}
-    with client_of(observed, observed.token) as http:
+    with make_rest_client(observed, observed.token) as http:
         odd = http.get("/nodes/", headers={"X-Request-ID": "no good\tat all"})
     assert len(odd.headers["X-Request-ID"]) == 32
     shut_down(observed, key)
 
 
 def test_logs_of_all_processes_reach_a_collector_and_tolerate_its_death(observed: Site) -> None:
-    with collector() as target:
+    with run_collector() as target:
         observed.cli("logger", "--otlp", target.url, "--interval", "1", "--api-key", "k", "--level", "info")
 
         def processes() -> set[str]:
@@ -89,7 +89,7 @@ def test_logs_of_all_processes_reach_a_collector_and_tolerate_its_death(observed
 
 
 def test_trace_has_spans_for_the_behavior_its_tasks_and_the_executor(observed: Site) -> None:
-    with collector() as apm, elastic() as index:
+    with run_collector() as apm, run_elastic() as index:
         observed.cli("logger", "--otlp", f"{apm.url}/v1/traces", "--elastic", index.url, "--interval", "1")
 
         def whole() -> set[str]:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, log_in, visitor
-from tests.support.oidc_process import RunningProvider, running_provider
+from tests.e2e.browser import Visitor, log_in, open_window
+from tests.support.oidc_process import RunningProvider, run_oidc_provider
 from tests.support.site import Site, running_site
 
 PHONE = 390
@@ -18,7 +18,7 @@ REFUSALS = ("403", "503")
 
 @pytest.fixture(scope="module")
 def provider() -> Iterator[RunningProvider]:
-    with running_provider() as running:
+    with run_oidc_provider() as running:
         yield running
 
 
@@ -32,7 +32,7 @@ def site(provider: RunningProvider) -> Iterator[Site]:
 @pytest.fixture
 def phone(site: Site, browser: Browser) -> Iterator[Visitor]:
     """A window as narrow as a phone's."""
-    with visitor(browser, site, width=PHONE) as window:
+    with open_window(browser, site, width=PHONE) as window:
         yield window
         # The provider's own pages want things from the network.
         ours = [text for text in window.complaints if text.startswith(site.url)]

@@ -19,13 +19,13 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import deploy, ensemble, reached, shut_down
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
 from tests.integration.proxies import caddy
-from tests.support.curl import each_offer, posted
-from tests.support.services import free_port, wait_for
+from tests.support.curl import each_offer, post_with_curl
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 from tests.support.tls_proxy import TlsProxy
-from tests.support.web_service import PIECE, PORT, web_image
+from tests.support.web_service import PIECE, PORT, build_web_image
 
 SIZE_MIB = 64
 # In a session of its own, so that it stays when the command has ended.
@@ -68,13 +68,13 @@ class Service:
 @pytest.fixture(scope="module")
 def deployment(site: Site) -> Iterator[str]:
     """A service whose image names its port."""
-    with web_image() as image:
-        tree = ensemble("", image=image)
+    with build_web_image() as image:
+        tree = make_ensemble("", image=image)
         one = tree["allocations"]["one"]
         del one["execution"]["cmd"]
         one["resources"] |= {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}}
         made = deploy(site, tree, Name="Web Page")
-        reached(site, made, "Running")
+        wait_for_status(site, made, "Running")
         yield made
         shut_down(site, made)
 
@@ -134,7 +134,7 @@ def test_bodies_of_any_size_pass_both_ways(service: Service) -> None:
 def test_a_service_gets_the_body_of_a_request_that_offers_an_upgrade(service: Service, offer) -> None:
     bodies = ["hello", "x" * 100_000, "again"]
     headers = ("-H", f"Host: {service.host}", "-H", f"Cookie: {service.cookie}")
-    answers = posted(f"http://127.0.0.1:{service.port}/hash", bodies, *offer, *headers)
+    answers = post_with_curl(f"http://127.0.0.1:{service.port}/hash", bodies, *offer, *headers)
     assert answers == [f"{len(body)} {hashlib.sha256(body.encode()).hexdigest()}" for body in bodies]
 
 
@@ -197,7 +197,7 @@ def test_a_service_gets_a_domain_and_a_certificate_of_its_own(
     site: Site, deployment: str, tmp_path: Path
 ) -> None:
     published(site, "--to", "everybody", "--domain", "Notebook.Example.org")
-    secure = free_port()
+    secure = find_free_port()
     TlsProxy(tmp_path)  # makes the certificate that the site has in `caddy`
 
     def asked(name: str) -> httpx.Response:
@@ -205,7 +205,7 @@ def test_a_service_gets_a_domain_and_a_certificate_of_its_own(
             options = {"headers": {"Host": f"{name}:{secure}"}, "extensions": {"sni_hostname": name}}
             return http.get(f"https://127.0.0.1:{secure}/", **options)  # type: ignore[arg-type]
 
-    with caddy(tmp_path, secure, free_port(), site.document["port"]):
+    with caddy(tmp_path, secure, find_free_port(), site.document["port"]):
         wait_for(lambda: asked("notebook.example.org").status_code == 200, what="the service")
         assert asked("notebook.example.org").json()["headers"]["host"] == f"notebook.example.org:{secure}"
         with pytest.raises(httpx.ConnectError):

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.e2e.test_forward import SERVES, forwarded, said
-from tests.e2e.working import IMAGE, deploy, ensemble, onboard_when_free, reached, shut_down
-from tests.support.engine import client
-from tests.support.envelopes import client_of
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.test_forward import SERVES, exchange_data, forward_port
+from tests.e2e.working import IMAGE, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -31,7 +31,7 @@ BLOB_BYTES = 20 << 20
 @pytest.fixture(scope="module")
 def sites() -> Iterator[tuple[Site, Site]]:
     """One that orchestrates and has nothing to offer, and one that provides."""
-    client().close()
+    connect_to_engine().close()
     with ExitStack() as stack:
         made = [stack.enter_context(running_site(start=False, migrated=True)) for _ in range(2)]
         with ThreadPoolExecutor(2) as pool:
@@ -46,8 +46,8 @@ def sites() -> Iterator[tuple[Site, Site]]:
 @pytest.fixture(scope="module")
 def deployment(sites: tuple[Site, Site]) -> Iterator[str]:
     asking, _ = sites
-    made = deploy(asking, ensemble(SERVES, image=IMAGE), Name="echoes")
-    reached(asking, made, "Running")
+    made = deploy(asking, make_ensemble(SERVES, image=IMAGE), Name="echoes")
+    wait_for_status(asking, made, "Running")
     yield made
     shut_down(asking, made)
 
@@ -55,23 +55,29 @@ def deployment(sites: tuple[Site, Site]) -> Iterator[str]:
 def test_a_port_of_another_site_is_forwarded(sites: tuple[Site, Site], deployment: str) -> None:
     asking, providing = sites
     blob = os.urandom(BLOB_BYTES)
-    with forwarded(asking, "echoes", "0:7000") as (port, _):
-        assert hashlib.sha256(said(port, blob)).digest() == hashlib.sha256(blob).digest()
+    with forward_port(asking, "echoes", "0:7000") as (port, _):
+        assert hashlib.sha256(exchange_data(port, blob)).digest() == hashlib.sha256(blob).digest()
         # One signed message serves many connections, and each site has one entry about it.
-        assert {said(port, f"{number}".encode()) for number in range(5)} == {b"0", b"1", b"2", b"3", b"4"}
+        assert {exchange_data(port, f"{number}".encode()) for number in range(5)} == {
+            b"0",
+            b"1",
+            b"2",
+            b"3",
+            b"4",
+        }
         providing.cli("down")
         providing.up()
         wait_for(lambda: _again(port), what="the port after a restart of its site", every_s=0.5)
     opened = "/dms/node/deployment/open", f"/dms/ensemble/{deployment}/allocation/open"
     for site, behavior in zip((asking, providing), opened, strict=True):
-        with client_of(site, site.token) as http:
+        with make_rest_client(site, site.token) as http:
             assert 1 <= len(http.get("/audit/", params={"path": behavior}).json()["items"]) <= 2
 
 
 def test_both_sites_show_the_deployment_in_full(sites: tuple[Site, Site], deployment: str) -> None:
-    with chromium() as browser:
+    with run_chromium() as browser:
         for site, card in zip(sites, ("#parts", "#job"), strict=True):
-            with visitor(browser, site) as window:
+            with open_window(browser, site) as window:
                 log_in(window)
                 for width in (1440, 390):
                     window.page.set_viewport_size({"width": width, "height": 900})
@@ -96,7 +102,7 @@ def postgres() -> Iterator[str]:
     for file in {*programs, *modules, *shared, *list_shared_libraries([*programs, *modules])}:
         layer.copy(file)
     layer.add("etc/passwd", b"root:x:0:0:root:/:/bin/sh\npostgres:x:1000:1000::/tmp:/bin/sh\n")
-    engine = client()
+    engine = connect_to_engine()
     start = (
         f"export PATH={binaries}:$PATH; [ -e /tmp/db ] || initdb -D /tmp/db -A trust -U postgres >/dev/null && "
         "exec postgres -D /tmp/db -h 0.0.0.0 -k /tmp -c listen_addresses='*' -c hba_file=/tmp/hba"
@@ -116,19 +122,19 @@ def postgres() -> Iterator[str]:
 
 def test_psql_reaches_a_database_on_another_site(sites: tuple[Site, Site], postgres: str) -> None:
     asking, _ = sites
-    tree = ensemble("", image=postgres, disk="1GiB")
+    tree = make_ensemble("", image=postgres, disk="1GiB")
     one = tree["allocations"]["one"]
     del one["execution"]["cmd"]
     one["resources"] |= {"cpu": {"cores": 0.5}, "ram": {"size": "512MiB"}}
     made = deploy(asking, tree, Name="db")
-    reached(asking, made, "Running")
+    wait_for_status(asking, made, "Running")
 
     def query(port: int, text: str) -> str:
         words = ["psql", "-h", "127.0.0.1", "-p", str(port), "-U", "postgres", "-Atc", text]
         done = subprocess.run(words, capture_output=True, text=True, timeout=60)
         return done.stdout.strip()
 
-    with forwarded(asking, "db", "0:5432") as (port, _):
+    with forward_port(asking, "db", "0:5432") as (port, _):
         wait_for(lambda: query(port, "select 6 * 7") == "42", what="the database", every_s=1)
         rows = query(port, "select string_agg(i::text, ',') from generate_series(1, 1000000) i")
         assert rows == ",".join(map(str, range(1, 1_000_001)))
@@ -145,6 +151,6 @@ def test_psql_reaches_a_database_on_another_site(sites: tuple[Site, Site], postg
 
 def _again(port: int) -> bool:
     try:
-        return said(port, b"again") == b"again"
+        return exchange_data(port, b"again") == b"again"
     except OSError:
         return False

@@ -16,7 +16,7 @@ from tests.support.site import Site
 MACOS = ROOT / "tests" / "support" / "macos"
 
 
-def on_macos(home: Path, *words: str, site: Site | None = None) -> subprocess.CompletedProcess[str]:
+def run_as_on_macos(home: Path, *words: str, site: Site | None = None) -> subprocess.CompletedProcess[str]:
     environment = {"PATH": os.defpath, "HOME": str(home), "PYTHONPATH": f"{MACOS}:{ROOT}"}
     if site is not None:
         environment |= {"DMS_URL": site.url, "DMS_TOKEN": site.token}
@@ -36,7 +36,7 @@ def on_macos(home: Path, *words: str, site: Site | None = None) -> subprocess.Co
 def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> None:
     (tmp_path / "input.txt").write_text("from a laptop\n")
     command = ("sh", "-c", "mkdir out; rev input.txt > out/result.txt; cat input.txt")
-    done = on_macos(
+    done = run_as_on_macos(
         tmp_path, "run", "--upload", ".", "--results", "out/", "dms.local/base:1", "--", *command, site=site
     )
     assert (done.returncode, done.stdout) == (0, "from a laptop\n"), done.stderr
@@ -45,7 +45,7 @@ def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> N
 
 @pytest.mark.parametrize("verb", ["up", "doctor", "user list"])
 def test_command_that_needs_a_local_site_explains_that_it_needs_linux(tmp_path: Path, verb: str) -> None:
-    done = on_macos(tmp_path, *verb.split())
+    done = run_as_on_macos(tmp_path, *verb.split())
     assert done.returncode == 1
     assert "a site needs Linux" in done.stderr
     assert "dms login URL" in done.stderr

@@ -16,13 +16,13 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from dmsweb.testbed import release
-from tests.e2e.browser import chromium, log_in, visitor
+from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.e2e.test_gpus import IMAGE, compare_statements, find_deployment, lend_machine
 from tests.integration.test_containers_upgraded import run_release
 from tests.support.apps.science import PYTORCH
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
-from tests.support.releases import V0_4, source_of
+from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import running_site
@@ -51,7 +51,11 @@ def sites(simulation):
 
 @pytest.fixture(scope="module")
 def windows(sites):
-    with chromium() as browser, visitor(browser, sites[0]) as owner, visitor(browser, sites[1]) as guest:
+    with (
+        run_chromium() as browser,
+        open_window(browser, sites[0]) as owner,
+        open_window(browser, sites[1]) as guest,
+    ):
         log_in(owner)
         log_in(guest)
         yield owner, guest
@@ -206,7 +210,7 @@ def test_task_continues_elsewhere_with_its_volume_and_a_workspace_waits(sites, w
 
 def test_both_roles_work_against_release_0_4(tmp_path):
     require("docker")
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     with running_site() as newer, running_site(start=False) as older:
         run_release(older, source, "up", "--detach", "--port", "0")
         run_release(older, source, "join", newer.json("invite", "--pool")["Link"], "--yes")

@@ -10,8 +10,8 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from tests.e2e.working import ensemble, onboard_when_free
-from tests.support.services import free_port, wait_for
+from tests.e2e.working import make_ensemble, onboard_when_free
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 
 pytestmark = pytest.mark.xdist_group("two_sites")
@@ -54,7 +54,7 @@ def test_connect_finds_a_pinned_site_after_both_addresses_have_changed():
         for site in (a, b):
             site.cli("down")
         for site in (a, b):
-            site.up("--port", str(free_port()))
+            site.up("--port", str(find_free_port()))
         assert b.json("peers", "ping", str(a.document["did"]), check=False)["Error"]
 
         b.cli("peers", "connect", a.url)
@@ -71,7 +71,7 @@ def test_laptop_uses_exec_and_ssh_with_a_pinned_certificate(tmp_path):
         environment = {"DMS_URL": link, "DMS_TOKEN": site.token, "HOME": str(tmp_path), "no_proxy": "*"}
         laptop = replace(site, home=tmp_path / "laptop", environment=environment)
         onboard_when_free(site)
-        tree = ensemble("trap exit TERM; while :; do sleep 1; done")
+        tree = make_ensemble("trap exit TERM; while :; do sleep 1; done")
         box = site.ask("/dms/node/deployment/new", Ensemble=tree)["EnsembleID"]
         try:
             wait_for(lambda: site.read(f"/deployments/{box}/")["status"] == "Running", timeout_s=120)

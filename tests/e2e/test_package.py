@@ -20,8 +20,8 @@ from dmsweb.client_package.wheel import build_client_wheel
 from dmsweb.home import Home
 from dmsweb.manual.contents import load_chapters, map_attachments, map_page_sources
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
-from tests.support.wheel import locked_versions, wheel_build
+from tests.support.services import find_free_port, wait_for
+from tests.support.wheel import build_wheel, read_locked_versions
 
 MEGABYTE = 1_000_000
 LARGEST = 15 * MEGABYTE
@@ -76,7 +76,7 @@ class Environment:
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Environment]:
     """The package in an environment that finds its dependencies among those of the tests."""
     folder = tmp_path_factory.mktemp("a package")
-    environment = Environment(folder, wheel_build(folder))
+    environment = Environment(folder, build_wheel(folder))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(folder / "venv")], check=True)
     dependencies = sysconfig.get_path("purelib")
     (environment.packages / "tests.pth").write_text(f"import sys; sys.path.append({dependencies!r})\n")
@@ -125,7 +125,7 @@ def test_installed_package_runs_under_stock_django_and_celery_commands(
     variables = installed.variables("stock") | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
     place = {"cwd": tmp_path, "env": variables}
     subprocess.run([*python, "django", "migrate"], check=True, **place)
-    port = free_port()
+    port = find_free_port()
     commands = (["django", "runserver", str(port)], ["celery", "-A", "dmsweb", "worker", "--beat"])
     processes = [subprocess.Popen([*python, *command], **place) for command in commands]
     try:
@@ -153,7 +153,7 @@ def test_an_extra_pins_every_package_of_its_lock_files(
     (package,) = metadata.distributions(name="dmsweb", path=[str(installed.packages)])
     wanted = [Requirement(line) for line in package.requires or () if "extra ==" in line]
     pinned = {one.name: str(one.specifier) for one in wanted if one.marker.evaluate({"extra": extra})}
-    assert pinned == {name: f"=={version}" for name, version in locked_versions(*locks).items()}
+    assert pinned == {name: f"=={version}" for name, version in read_locked_versions(*locks).items()}
 
 
 def test_installed_server_builds_the_same_client_as_the_checkout(installed: Environment) -> None:

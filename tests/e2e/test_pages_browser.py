@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 from playwright.sync_api import Browser, Route, expect
 
-from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, shown_deployment, visitor
+from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, open_window, wait_for_deployment_page
 from tests.support.require import require
 from tests.support.site import Site
 
@@ -36,7 +36,7 @@ WINDOWS = [(1440, "light"), (390, "dark")]
 
 
 def test_a_stranger_is_asked_to_log_in(site: Site, browser: Browser) -> None:
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         page = window.open("/deployments/")
         assert page.url.endswith("/login/?next=/deployments/")
         page.get_by_label("Name").fill("admin")
@@ -94,7 +94,7 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
 def test_summary_updates_in_view_while_the_user_types(
     site: Site, browser: Browser, cookies: str, width: int
 ) -> None:
-    with visitor(browser, site, width=width, state=cookies) as window:
+    with open_window(browser, site, width=width, state=cookies) as window:
         page = window.open("/deployments/new/")
         page.get_by_label("Image", exact=True).fill("dms.local/base:1")
         answer = page.locator("#summary-fit" if width > 1000 else "#summary-brief")
@@ -172,7 +172,7 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(SERVICE)
     page.get_by_role("button", name="Deploy", exact=True).click()
-    key = shown_deployment(page)
+    key = wait_for_deployment_page(page)
     # If this is lost the page has been reloaded; everything below happens without.
     page.evaluate("window.stayed = true")
     head = page.locator("#deployment-head .page-title")
@@ -373,7 +373,7 @@ def test_a_token_is_made_and_revoked(window: Visitor) -> None:
 def test_every_page_is_accessible_and_does_not_overflow(
     site: Site, browser: Browser, cookies: str, width: int, theme: str
 ) -> None:
-    with visitor(browser, site) as stranger:
+    with open_window(browser, site) as stranger:
         stranger.open("/login/")
         assert stranger.violations() == []
     items = site.json("get", "deployments")["items"]
@@ -402,7 +402,7 @@ def test_every_page_is_accessible_and_does_not_overflow(
     paths += [f"/deployments/{item['id']}/{tab}" for item in items[:1] for tab in tabs]
     paths += ["/settings/", "/welcome/", "/admin/", "/admin/deployments/deployment/"]
     paths += [f"/admin/deployments/deployment/{item['id']}/change/" for item in items[:1]]
-    with visitor(browser, site, width=width, theme=theme, state=cookies) as window:
+    with open_window(browser, site, width=width, theme=theme, state=cookies) as window:
         for path in paths:
             page = window.open(path)
             page.wait_for_load_state()

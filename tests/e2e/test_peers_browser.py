@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -46,8 +46,8 @@ def test_known_sites_are_listed_inspected_blocked_and_unblocked():
         (known,) = a.json("peers", "list")["Peers"]
         assert (known["did"], known["state"]) == (did_b, "reachable")
         assert known["version"]
-        browser = stack.enter_context(chromium())
-        window = stack.enter_context(visitor(browser, a))
+        browser = stack.enter_context(run_chromium())
+        window = stack.enter_context(open_window(browser, a))
         state = log_in(window)
         page = window.open("/peers/")
         expect(page.locator("#peers")).to_contain_text(b.url)
@@ -96,7 +96,7 @@ def test_known_sites_are_listed_inspected_blocked_and_unblocked():
         clean(window)
         for width in (1440, 390):
             for theme in ("light", "dark"):
-                with visitor(browser, a, width=width, theme=theme, state=state) as other:
+                with open_window(browser, a, width=width, theme=theme, state=state) as other:
                     for path, name in (
                         ("/peers/", "peers"),
                         (here, "peer"),

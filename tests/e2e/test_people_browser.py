@@ -17,7 +17,7 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from capabilities.config.numbers import NUMBERS
-from tests.e2e.browser import Visitor, log_in, visitor
+from tests.e2e.browser import Visitor, log_in, open_window
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -50,7 +50,7 @@ def code_of(secret: str) -> str:
 @pytest.fixture
 def named(site: Site, browser: Browser) -> Iterator[Visitor]:
     """A window that reaches the site by a name: browsers tie passkeys to one."""
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         yield window
         # A page that is refused is an error in the console, too.
         assert [text for text in window.complaints if "403" not in text] == []
@@ -88,7 +88,7 @@ def test_invited_user_signs_up_and_sees_which_capability_is_missing(site: Site, 
 
 
 def test_capabilities_page_grants_and_revokes(site: Site, browser: Browser) -> None:
-    with visitor(browser, site) as guest, visitor(browser, site) as window:
+    with open_window(browser, site) as guest, open_window(browser, site) as window:
         viewer = invited(site, guest, "wanda", "viewer")
         here = viewer.url.rstrip("/")
         viewer.goto(f"{here}/capabilities/")
@@ -166,7 +166,7 @@ def test_user_logs_in_with_an_authenticator_app_and_a_passkey(site: Site, named:
 
 
 def test_the_pages_of_ones_own_account_fit_a_phone(site: Site, browser: Browser) -> None:
-    with visitor(browser, site, width=PHONE_PX, theme="dark") as window:
+    with open_window(browser, site, width=PHONE_PX, theme="dark") as window:
         window.open("/account/password/reset/")
         assert (window.violations(), window.overflow()) == ([], 0)
         log_in(window)

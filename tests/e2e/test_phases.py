@@ -10,8 +10,8 @@ import docker
 import pytest
 
 from tests.e2e import working
-from tests.integration.docker_registry import push, registry, relay
-from tests.support.envelopes import client_of
+from tests.integration.docker_registry import push, run_registry, run_relay
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -33,24 +33,24 @@ def slow_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """An image whose pull takes many minutes."""
     require("registry")
     client = docker.from_env()
-    with registry(tmp_path_factory.mktemp("registry")) as store, relay(store.port, 1 << 14) as slow:
+    with run_registry(tmp_path_factory.mktemp("registry")) as store, run_relay(store.port, 1 << 14) as slow:
         push(client, f"{store.host}/slow:1", size=16 << 20)
         yield f"{slow.host}/slow:1"
     client.close()
 
 
 def slow_pull(image: str) -> dict[str, Any]:
-    return working.ensemble("sleep 600", image=image, ports=PORTS)
+    return working.make_ensemble("sleep 600", image=image, ports=PORTS)
 
 
 def slow_script() -> dict[str, Any]:
-    tree = working.ensemble("sleep 600", executor="process", provision=["slow"])
+    tree = working.make_ensemble("sleep 600", executor="process", provision=["slow"])
     return tree | {"scripts": {"slow": "#!/bin/sh\nsleep 600\n"}}
 
 
 def held(site: Site) -> int:
     """Return how many ports are held."""
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         return int(http.get("/ports/").raise_for_status().json()["total"])
 
 
@@ -59,7 +59,7 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
     assert resources["free"] == resources["onboarded"]
     assert held(site) == 0
     for deployment in deployments:
-        assert working.containers(deployment) == []
+        assert working.list_containers(deployment) == []
         wait_for(partial(working.no_network, site, deployment), what=f"no network of {deployment}")
     # Now and then the worker makes a sandbox only to see that it can: that one is no deployment's.
     folders = (site.home / "work" / "process").glob("*/*")
@@ -68,17 +68,17 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
 
 def starting(site: Site, deployment: str) -> bool:
     """Say whether a worker is at the start of the deployment's allocation."""
-    shown = working.info(site, deployment)
+    shown = working.get_deployment_info(site, deployment)
     assert shown["Status"] in {"Preparing", "Committing", "Provisioning"}, shown
     return any(item["progress"] for item in shown["Allocations"])
 
 
 def test_shutdown_before_placement_leaves_no_allocation(live: Site) -> None:
-    with working.still(live, "worker"):
-        deployment = working.deploy(live, working.ensemble("sleep 600", ports=PORTS))
+    with working.pause_process(live, "worker"):
+        deployment = working.deploy(live, working.make_ensemble("sleep 600", ports=PORTS))
         working.call(live, "shutdown", ID=deployment)
-        assert working.info(live, deployment)["Status"] == "Preparing"
-    assert working.reached(live, deployment, "Completed")["Allocations"] == []
+        assert working.get_deployment_info(live, deployment)["Status"] == "Preparing"
+    assert working.wait_for_status(live, deployment, "Completed")["Allocations"] == []
     nothing_is_left(live, deployment)
 
 
@@ -89,14 +89,14 @@ def test_shutdown_while_provisioning_frees_all_resources(live: Site, slow_image:
     assert held(live) == 1
     working.shut_down(live, *both)
     for deployment in both:
-        assert working.allocation(live, deployment)["status"] == "terminated"
+        assert working.get_only_allocation(live, deployment)["status"] == "terminated"
     nothing_is_left(live, *both)
 
 
 def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, slow_image: str) -> None:
     both = [working.deploy(live, tree, DeadlineSeconds=12) for tree in (slow_pull(slow_image), slow_script())]
     for deployment in both:
-        shown = working.reached(live, deployment, "Failed")
+        shown = working.wait_for_status(live, deployment, "Failed")
         assert shown["Reason"].startswith("the deadline passed while Provisioning: waited for here.one (")
     nothing_is_left(live, *both)
 
@@ -105,19 +105,19 @@ def test_slow_starts_do_not_delay_a_quick_start_or_a_shutdown(live: Site, slow_i
     slow = [working.deploy(live, slow_pull(slow_image)) for _ in range(17)]
     for deployment in slow:
         wait_for(partial(starting, live, deployment), what="the pull")
-    quick = working.deploy(live, working.ensemble("true", kind="task", executor="process"))
-    working.reached(live, quick, "Completed")
+    quick = working.deploy(live, working.make_ensemble("true", kind="task", executor="process"))
+    working.wait_for_status(live, quick, "Completed")
     working.shut_down(live, *slow)
     nothing_is_left(live, *slow)
 
 
 def test_shutdown_while_running_frees_all_resources(live: Site) -> None:
     both = [
-        working.deploy(live, working.ensemble("sleep 600", ports=PORTS)),
-        working.deploy(live, working.ensemble("sleep 600", executor="process")),
+        working.deploy(live, working.make_ensemble("sleep 600", ports=PORTS)),
+        working.deploy(live, working.make_ensemble("sleep 600", executor="process")),
     ]
     for deployment in both:
-        working.reached(live, deployment, "Running")
+        working.wait_for_status(live, deployment, "Running")
     assert held(live) == 1
     working.shut_down(live, *both)
     nothing_is_left(live, *both)

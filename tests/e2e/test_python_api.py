@@ -29,7 +29,7 @@ from dmsweb.client import (
 from dmsweb.client.transport import Transport
 from dmsweb.testbed import release
 from tests.integration.test_containers_upgraded import run_release
-from tests.support.releases import V0_4, source_of
+from tests.support.releases import V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.site import Site, running_site
 
@@ -256,7 +256,7 @@ def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site)
 @pytest.mark.timeout(900)
 def test_client_works_with_a_site_of_release_0_4(tmp_path: Path) -> None:
     require("docker")
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     (project := tmp_path / "project").mkdir()
     (project / "train.sh").write_text("cat /v/rows | tee out")
     (project / "rows").write_text("42\n")

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.e2e.working import deploy, ensemble, onboard_when_free, reached
+from tests.e2e.working import deploy, make_ensemble, onboard_when_free, wait_for_status
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 
 DATABASE = 3
@@ -22,7 +22,7 @@ DATABASE = 3
 @contextmanager
 def guarded_redis(folder: Path) -> Iterator[tuple[int, str]]:
     """Run a Redis on a TCP port of the loopback that wants a password; give both."""
-    port, password = free_port(), secrets.token_urlsafe(12)
+    port, password = find_free_port(), secrets.token_urlsafe(12)
     command = [require("redis"), "--port", str(port), "--bind", "127.0.0.1", "--requirepass", password]
     command += ["--save", "", "--dir", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
@@ -49,8 +49,8 @@ def test_job_runs_with_a_password_protected_external_redis(tmp_path: Path) -> No
         url = f"redis://:{password}@127.0.0.1:{port}/{DATABASE}"
         with running_site({"REDIS_URL": url}) as site:
             onboard_when_free(site)
-            task = deploy(site, ensemble("echo hi", kind="task", executor="process"))
-            reached(site, task, "Completed")
+            task = deploy(site, make_ensemble("echo hi", kind="task", executor="process"))
+            wait_for_status(site, task, "Completed")
             assert {one["name"] for one in site.json("status")["processes"]} == {
                 "supervisor",
                 "web",

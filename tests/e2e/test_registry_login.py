@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import IMAGE, built_image
-from tests.integration.docker_registry import Registry, registry
+from tests.e2e.working import IMAGE, wait_for_built_image
+from tests.integration.docker_registry import Registry, run_registry
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -23,7 +23,7 @@ def guarded(site: Site, tmp_path: Path, docker_client: DockerClient) -> Iterator
     require("docker")
     site.cli("run", IMAGE, "--", "true")  # makes the image
     login = {"username": "user", "password": PASSWORD}
-    with registry(tmp_path, auth=True) as made:
+    with run_registry(tmp_path, auth=True) as made:
         docker_client.images.get(IMAGE).tag(f"{made.host}/team/tool", "1")
         docker_client.api.push(f"{made.host}/team/tool", "1", auth_config=login)
         docker_client.images.remove(f"{made.host}/team/tool:1")
@@ -52,7 +52,7 @@ def test_registry_login_lets_its_owner_run_private_images(
     deploy = ("deploy", "-f", str(tmp_path / "compose.yaml"), "--name", "on-private", "--wait")
     assert site.cli(*deploy).returncode == 0
     wait_for(lambda: "built\n" in site.cli("logs", "on-private").stdout, what="its log", every_s=0.5)
-    built_image(site, "dms-build.local/private")
+    wait_for_built_image(site, "dms-build.local/private")
     assert site.cli("image", "pull", image).returncode == 0
     site.cli("registry", "logout", guarded.host)
     assert "no logins" in site.cli("registry", "list").stdout

@@ -11,7 +11,7 @@ import subprocess
 import pytest
 
 from tests.support.home import ROOT_VARIABLE
-from tests.support.releases import V0_3, V0_4, V0_5, kit_of
+from tests.support.releases import V0_3, V0_4, V0_5, get_release_kit
 from tests.support.require import ROOT, require
 
 CHECK_S = 1500
@@ -21,25 +21,25 @@ CHECK_S = 1500
 @pytest.mark.parametrize("release", [V0_5, V0_4, V0_3])
 def test_home_of_the_last_release_opens_with_all_its_data(release: str) -> None:
     """The homes of 0.4 and 0.5 have only what is new since the release before."""
-    check(release, "home")
+    run_release_check(release, "home")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
 def test_interfaces_of_the_last_release_stay_compatible() -> None:
-    check(V0_5, "surface", "rest", "cli", "api")
+    run_release_check(V0_5, "surface", "rest", "cli", "api")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
 def test_interfaces_of_release_0_4_stay_compatible() -> None:
-    check(V0_4, "surface", "rest", "cli")
+    run_release_check(V0_4, "surface", "rest", "cli")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
 def test_interfaces_of_release_0_3_stay_compatible() -> None:
-    check(V0_3, "restore", "surface", "rest", "cli")
+    run_release_check(V0_3, "restore", "surface", "rest", "cli")
 
 
-def check(release: str, *parts: str) -> None:
+def run_release_check(release: str, *parts: str) -> None:
     for name in ("docker", "assets", "restic"):
         require(name)
     # The site that this process belongs to is none of its business.
@@ -49,7 +49,7 @@ def check(release: str, *parts: str) -> None:
     # After Ctrl-C, the run finds the check's sites by this variable.
     environment[ROOT_VARIABLE] = os.environ[ROOT_VARIABLE]
     done = subprocess.run(
-        [kit_of(release) / "check", ROOT, *parts],
+        [get_release_kit(release) / "check", ROOT, *parts],
         env=environment | {"DMS_FIREWALL": "off"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

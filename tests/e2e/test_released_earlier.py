@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.test_released import CHECK_S, check
+from tests.e2e.test_released import CHECK_S, run_release_check
 from tests.support.releases import V0_1, V0_2
 
 
 @pytest.mark.timeout(CHECK_S + 60)
 @pytest.mark.parametrize("release", [V0_2, V0_1])
 def test_releases_before_0_3_stay_compatible(release: str) -> None:
-    check(release)
+    run_release_check(release)

@@ -50,20 +50,20 @@ def project(site: Site, tmp_path: Path) -> Project:
 
 def test_only_a_version_that_builds_takes_over_the_ports_and_volumes(site: Site, project: Project) -> None:
     _, old, _ = project.deploy("echo one > /version", "--wait")
-    container, ports = working.containers(old), working.allocation(site, old)["ports"]
+    container, ports = working.list_containers(old), working.get_only_allocation(site, old)["ports"]
 
     code, _, said = project.deploy("echo a typing mistake; false", "--wait")
     assert (code, "a typing mistake" in said, f"({old[:8]}) keeps running" in said) == (1, True, True)
     assert "has not replaced it" in site.cli("show", project.name).stdout
-    assert working.containers(old) == container
+    assert working.list_containers(old) == container
 
     code, new, _ = project.deploy("echo two > /version", "--wait")
-    assert (code, working.allocation(site, new)["ports"]) == (0, ports)
+    assert (code, working.get_only_allocation(site, new)["ports"]) == (0, ports)
     assert (project.read("/named/log"), project.read("/unnamed/log")) == (
         ["one", "stop", "two"],
         ["one", "two"],
     )
-    wait_for(lambda: not working.containers(old), what="the removal of the former container")
+    wait_for(lambda: not working.list_containers(old), what="the removal of the former container")
 
     site.cli("stop", project.name, "--wait")
     site.cli("start", old, "--wait")
@@ -84,9 +84,12 @@ def test_the_old_version_serves_while_the_new_one_builds_and_a_third_takes_over(
     assert "waits for the preparation of" in site.cli("plan", second).stdout
     assert site.cli("logs", project.name, "--tail", "1").stdout.split() == ["one"]
 
-    pid = working.kill(site, worker := working.node_worker(site))
-    working.replaced(site, worker, pid)
+    pid = working.kill_process(site, worker := working.get_node_worker(site))
+    working.wait_for_replacement(site, worker, pid)
     code, third, _ = project.deploy("echo three > /version", "--wait")
     assert (code, project.read("/named/log")) == (0, ["one", "stop", "three"])
-    assert [working.info(site, key)["Outcome"] for key in (old, second)] == ["stopped", "cancelled"]
+    assert [working.get_deployment_info(site, key)["Outcome"] for key in (old, second)] == [
+        "stopped",
+        "cancelled",
+    ]
     working.shut_down(site, third)

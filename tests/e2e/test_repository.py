@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, shown_deployment
-from tests.e2e.working import IMAGE, built_image, leave_nothing, reached, shut_down
-from tests.support.git_server import git, serving
+from tests.e2e.browser import Visitor, wait_for_deployment_page
+from tests.e2e.working import IMAGE, remove_all_work, shut_down, wait_for_built_image, wait_for_status
+from tests.support.git_server import run_git, serve_repositories
 from tests.support.require import require
 from tests.support.site import Site
 
@@ -26,12 +26,12 @@ def address(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Iterator[st
     folder.mkdir()
     (folder / "train.sh").write_text("echo trained from git")
     (folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY train.sh /\nRUN sh /train.sh > /made\n")
-    git(folder, "init", "-q", "-b", "main")
-    git(folder, "add", ".")
-    git(folder, "commit", "-qm", "Begin")
-    with serving(top) as url:
+    run_git(folder, "init", "-q", "-b", "main")
+    run_git(folder, "add", ".")
+    run_git(folder, "commit", "-qm", "Begin")
+    with serve_repositories(top) as url:
         yield f"{url}/train/.git"
-    leave_nothing(site)
+    remove_all_work(site)
 
 
 def test_run_uploads_a_git_repository(site: Site, address: str) -> None:
@@ -43,9 +43,9 @@ def test_run_uploads_a_git_repository(site: Site, address: str) -> None:
 def test_a_compose_file_builds_from_a_repository(site: Site, address: str, tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(COMPOSE.format(address=address))
     key = str(site.json("deploy", "-f", str(tmp_path / "compose.yaml"))["id"])
-    reached(site, key, "Running")
+    wait_for_status(site, key, "Running")
     assert site.cli("exec", key, "--", "cat", "/made").stdout == "trained from git\n"
-    built_image(site, "-web")
+    wait_for_built_image(site, "-web")
     shut_down(site, key)  # the next test needs the whole offer
 
 
@@ -58,6 +58,6 @@ def test_the_page_fetches_a_repository(window: Visitor, address: str) -> None:
     expect(page.locator("#folder-state")).to_contain_text("is at /work in the container")
     page.get_by_label("Command").fill("sh train.sh")
     page.get_by_role("button", name="Deploy", exact=True).click()
-    made = shown_deployment(page)
-    reached(window.site, made, "Completed")
+    made = wait_for_deployment_page(page)
+    wait_for_status(window.site, made, "Completed")
     assert window.site.cli("logs", made).stdout == "trained from git\n"

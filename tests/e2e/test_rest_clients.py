@@ -17,7 +17,7 @@ from tests.support.guide import FENCED
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
-from tests.support.testbed import made
+from tests.support.testbed import create_testbed
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -50,7 +50,7 @@ def test_curl_trains_on_an_own_machine(site: Site, tmp_path: Path) -> None:
 
 
 def test_curl_trains_on_a_lent_machine(tmp_path: Path) -> None:
-    with made("--nodes", "2") as bed:
+    with create_testbed("--nodes", "2") as bed:
         guest, lender = bed.sites
         (machine,) = wait_for(
             lambda: [row for row in guest.read("/machines/")["items"] if row["site"] == lender.did],

@@ -14,7 +14,7 @@ from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
 IMAGE = "dms.local/base:1"
-TIMERS = {"DMS_RESULTS_COPY_S": "2", "DMS_RESULTS_SETTLE_S": "0.5", "DMS_DISK_CHECK_S": "1"}
+COPY_TIMERS = {"DMS_RESULTS_COPY_S": "2", "DMS_RESULTS_SETTLE_S": "0.5", "DMS_DISK_CHECK_S": "1"}
 SETTINGS = {
     "https": {"DMS_TLS": "self", "DMS_P2P": "off"},
     "libp2p": {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none"},
@@ -31,7 +31,7 @@ while :; do i=$((i+1)); echo $i >next; mv next out/epoch; head -c 10 /dev/zero >
 def sites(request):
     """A site and its lender. With libp2p, the site announces only a port that takes no connection."""
     require("docker")
-    environment = SETTINGS[request.param] | TIMERS
+    environment = SETTINGS[request.param] | COPY_TIMERS
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         hidden = {"DMS_P2P_ANNOUNCE": f"/ip4/127.0.0.1/tcp/{closed.getsockname()[1]}"}

@@ -6,10 +6,10 @@ import pytest
 from playwright.sync_api import expect
 
 from dmsweb.client import Client
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.test_results_copies import IMAGE, TIMERS, TRAINING, wait_for_copies
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.test_results_copies import COPY_TIMERS, IMAGE, TRAINING, wait_for_copies
 from tests.support.require import require
-from tests.support.workers import machines
+from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(600)
 def test_files_tab_shows_the_copy_while_the_worker_node_is_off(browser):
     for requirement in ("assets", "docker", "postgres", "redis"):
         require(requirement)
-    with machines(TIMERS) as cluster:
+    with run_machines(COPY_TIMERS) as cluster:
         site, worker = cluster.host, cluster.join("rack")
         cluster.reached("rack", "not onboarded")
         site.cli("machines", "onboard", "--node", "rack")
@@ -27,7 +27,7 @@ def test_files_tab_shows_the_copy_while_the_worker_node_is_off(browser):
                 wait_for_copies(site, 1)
                 worker.cli("down")
                 for width in (1440, 390):
-                    with visitor(browser, site, width=width) as window:
+                    with open_window(browser, site, width=width) as window:
                         log_in(window)
                         page = window.open(f"/deployments/{job.id}/files/")
                         page.get_by_role("link", name="out", exact=True).click()

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
-from tests.support.engine import client
+from tests.e2e.working import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 
-TICKS = ensemble("trap exit TERM; while true; do echo tick; sleep 0.2; done", image=IMAGE)
+TICKS = make_ensemble("trap exit TERM; while true; do echo tick; sleep 0.2; done", image=IMAGE)
 
 
 @pytest.fixture
 def deployment(site: Site) -> str:
-    client().close()
+    connect_to_engine().close()
     made = deploy(site, TICKS, Name="ticks")
-    reached(site, made, "Running")
+    wait_for_status(site, made, "Running")
     return made
 
 
@@ -61,7 +61,9 @@ def test_deploy_show_and_list_mark_a_published_service_as_public(
     try:
         said = "public: everybody can open port 80"
         assert said in deployed.stderr
-        reached(site, second, "Running")  # it takes the publication over when the former version has ended
+        wait_for_status(
+            site, second, "Running"
+        )  # it takes the publication over when the former version has ended
         assert said in site.cli("show", second).stdout
         assert site.cli("get", "deployments", "--search", "ticks").stdout.count("everybody") == 1
     finally:

@@ -9,8 +9,8 @@ import docker
 import httpx
 import pytest
 
-from tests.e2e.working import deploy, ensemble, info, onboard_when_free
-from tests.support.rootless import rootless_engine
+from tests.e2e.working import deploy, get_deployment_info, make_ensemble, onboard_when_free
+from tests.support.rootless import run_rootless_engine
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -26,19 +26,19 @@ SLOW = {"DMS_DOCKER_TIMEOUT_S": "300", "DMS_DOCKER_PROBE_TIMEOUT_S": "60"}
 
 
 def test_a_service_is_limited_checked_and_opened_on_a_rootless_engine():
-    with rootless_engine() as address, running_site({"DOCKER_HOST": address, **SLOW}) as site:
+    with run_rootless_engine() as address, running_site({"DOCKER_HOST": address, **SLOW}) as site:
         with closing(docker.DockerClient(base_url=address)) as client:
             facts = client.info()
         assert facts["CgroupVersion"] == "2"
         assert "name=rootless" in facts["SecurityOptions"]
         onboard_when_free(site)
         check = {"type": "http", "endpoint": "http://localhost:8080/", "interval": "5s", "timeout": "30s"}
-        tree = ensemble(SERVE, healthcheck=check)
+        tree = make_ensemble(SERVE, healthcheck=check)
         tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 0.5}
         made = deploy(site, tree, Name="page")
 
         def settled():
-            placed = info(site, made)["Allocations"]
+            placed = get_deployment_info(site, made)["Allocations"]
             return next(
                 (one for one in placed if one["health"] == "healthy" or one["status"] == "failed"), None
             )

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import IMAGE, containers, reached
-from tests.support.pseudo import Pseudo
+from tests.e2e.working import IMAGE, list_containers, wait_for_status
+from tests.support.pseudo import TerminalProcess
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
 
@@ -101,7 +101,7 @@ def test_standard_input_reaches_the_command_to_its_last_byte(onboarded: Site) ->
 def test_registry_is_contacted_again_when_the_pull_policy_requires_it(
     onboarded: Site, docker_client: DockerClient
 ) -> None:
-    image = f"127.0.0.1:{free_port()}/lab/tool"  # nothing listens there
+    image = f"127.0.0.1:{find_free_port()}/lab/tool"  # nothing listens there
     onboarded.cli("run", IMAGE, "--", "true")
     docker_client.images.get(IMAGE).tag(image)
     try:
@@ -129,7 +129,7 @@ def test_run_that_does_not_fit_lists_every_reason(onboarded: Site) -> None:
 def test_run_timeout_exits_with_3_and_stops_the_container(onboarded: Site) -> None:
     done = onboarded.cli("run", "--json", "--timeout", "2", IMAGE, "--", "sleep", "600", check=False)
     assert done.returncode == 3
-    assert not containers(json.loads(done.stdout)["id"])
+    assert not list_containers(json.loads(done.stdout)["id"])
 
 
 @pytest.mark.ci
@@ -152,7 +152,7 @@ def test_ctrl_c_stops_the_job(onboarded: Site) -> None:
     assert process.returncode == 130, said
     (item,) = onboarded.json("get", "deployments", "--search", "ctrl-c")["items"]
     assert item["status"] == "Completed"
-    wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
+    wait_for(lambda: not list_containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
 @pytest.mark.ci
@@ -178,12 +178,12 @@ def test_repeated_signal_stops_and_removes_the_job(onboarded: Site, number: int)
         process.send_signal(number)
         assert process.wait(timeout=90) == 128 + number
     assert onboarded.json("get", "deployments", "--search", name)["items"] == []
-    wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
+    wait_for(lambda: not list_containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
 def test_detached_run_continues_in_the_background(onboarded: Site) -> None:
     key = onboarded.cli("run", "-d", IMAGE, "--", "sh", "-c", "echo later").stdout.strip()
-    reached(onboarded, key, "Completed")
+    wait_for_status(onboarded, key, "Completed")
     assert "later" in onboarded.json("logs", key)["Stdout"]
 
 
@@ -266,7 +266,7 @@ def test_chosen_machine_is_printed_to_a_terminal_but_not_to_a_script(site: Site)
     words = ["run", "--rm", "--cpu", "0.1", "--on", machine, IMAGE, "echo", "hello"]
     assert site.cli(*words).stderr == ""
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
-    with closing(Pseudo([str(ROOT / "dms"), *words], environment)) as terminal:
+    with closing(TerminalProcess([str(ROOT / "dms"), *words], environment)) as terminal:
         assert f"running on {machine}\r\n" in terminal.until("hello")
         assert terminal.ended() == 0
 

@@ -13,8 +13,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.test_secrets_browser import looked_at
-from tests.e2e.working import IMAGE, column, kill, onboard_when_free, replaced
+from tests.e2e.test_secrets_browser import check_page_layout
+from tests.e2e.working import IMAGE, kill_process, onboard_when_free, query_column, wait_for_replacement
 from tests.support.examples import is_soak
 from tests.support.require import require
 from tests.support.rotation import choose_cases
@@ -80,7 +80,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     require("docker")
     page = window.open("/")
     page.get_by_role("link", name="Schedules", exact=True).click()
-    looked_at(window, "schedules-empty")
+    check_page_layout(window, "schedules-empty")
     page.get_by_role("link", name="New schedule").click()
     page.locator("[name=field-image]").fill(IMAGE)
     page.locator("[name=field-name]").fill("report")
@@ -90,7 +90,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     page.get_by_label("Schedule", exact=True).fill("30 2 * * mon")
     page.get_by_label("Time zone").fill("Europe/Berlin")
     expect(page.locator("#when-words")).to_contain_text("At 02:30 on Monday (Europe/Berlin)")
-    looked_at(window, "schedules-form")
+    check_page_layout(window, "schedules-form")
     page.get_by_role("button", name="Deploy", exact=True).click()
 
     expect(page.locator("#schedule-next li")).to_have_count(5)
@@ -102,7 +102,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     assert "400" in window.complaints.pop()
     page.get_by_label("Schedule", exact=True).fill("every 7d")
     page.get_by_role("button", name="Save").click()
-    looked_at(window, "schedule")
+    check_page_layout(window, "schedule")
     page.get_by_role("button", name="Pause").click()
     expect(page.locator("#schedule-next")).to_contain_text("paused")
     page.locator("#schedule-runs a").first.click()
@@ -111,7 +111,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     for name in ("schedules", "deployments"):
         window.open(f"/{name}/")
         expect(page.get_by_role("row").filter(has_text="report")).to_contain_text(["Finished"])
-        looked_at(window, f"schedules-in-{name}")
+        check_page_layout(window, f"schedules-in-{name}")
     page.goto(own)
     page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_role("button", name="Delete it").click()
@@ -132,8 +132,8 @@ def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_i
         for after_s in delays if is_soak() else choose_cases(delays, 2):
             finished(site, "tick", len(runs_of(site, "tick")) + 1)
             time.sleep(every - time.time() % every + after_s)  # until the due second
-            for name, pid in [(name, kill(site, name)) for name in workers]:
-                replaced(site, name, pid)
+            for name, pid in [(name, kill_process(site, name)) for name in workers]:
+                wait_for_replacement(site, name, pid)
         site.cli("down")
         until = time.time() + 2 * every
         wait_for(lambda: time.time() > until, timeout_s=60, what="two due times")
@@ -144,7 +144,7 @@ def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_i
 
         times = [datetime.fromisoformat(run["DueAt"]) for run in runs]
         assert {later - earlier for earlier, later in pairwise(times)} == {timedelta(seconds=every)}
-        made = column(site, "SELECT id FROM deployments_deployment")
+        made = query_column(site, "SELECT id FROM deployments_deployment")
         assert sorted(made) == sorted(run["EnsembleID"] for run in runs)
         for run in runs:
             log = site.ask("/dms/node/deployment/logs", EnsembleID=run["EnsembleID"], AllocationName="main")

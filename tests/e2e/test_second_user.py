@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.envelopes import client_of
+from tests.support.envelopes import make_rest_client
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -42,7 +42,7 @@ class Bob:
         return self.site.json(*args, *self.where, check=check)
 
     def get(self, path: str) -> httpx.Response:
-        with client_of(self.site, self.token) as http:
+        with make_rest_client(self.site, self.token) as http:
             return http.get(path)
 
 
@@ -70,14 +70,14 @@ def sleeper(onboarded: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory)
 
 
 def status_of(site: Site, token: str) -> int:
-    with client_of(site, token) as http:
+    with make_rest_client(site, token) as http:
         return http.get("/me/").status_code
 
 
 def test_a_person_sees_nothing_of_another_persons_work(onboarded: Site, bob: Bob, sleeper: str) -> None:
-    admin = client_of(onboarded, onboarded.token)
+    admin = make_rest_client(onboarded, onboarded.token)
     lists = ("deployments", "allocations", "events", "bids", "reservations", "ports")
-    with admin, client_of(onboarded, bob.token) as as_bob:
+    with admin, make_rest_client(onboarded, bob.token) as as_bob:
         for name in lists:
             assert admin.get(f"/{name}/").json()["total"] > 0, name
             page = as_bob.get(f"/{name}/")
@@ -108,7 +108,7 @@ def test_a_person_sees_nothing_of_another_persons_work(onboarded: Site, bob: Bob
 
 
 def test_behaviors_reveal_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
-    with client_of(bob.site, bob.token) as as_bob:
+    with make_rest_client(bob.site, bob.token) as as_bob:
         for name, member in (
             ("status", "ID"),
             ("manifest", "ID"),
@@ -149,7 +149,7 @@ def test_second_users_work_runs_and_an_administrator_sees_it(onboarded: Site, bo
 
 def test_a_refusal_names_the_missing_capability(bob: Bob) -> None:
     asked = {"NumCpu": 1}
-    with client_of(bob.site, bob.token) as as_bob:
+    with make_rest_client(bob.site, bob.token) as as_bob:
         for path in ("/dms/node/onboarding/onboard", "/dms/node/onboarding/offboard"):
             refused = as_bob.post(path, json=asked)
             assert refused.status_code == 403
@@ -168,7 +168,7 @@ def test_a_refusal_names_the_missing_capability(bob: Bob) -> None:
 def test_granting_and_revoking_a_capability_take_effect_immediately(onboarded: Site, bob: Bob) -> None:
     path = "/dms/node/onboarding"
     onboarded.cli("cap", "grant", "bob", path, "--days", "1")
-    with client_of(onboarded, bob.token) as as_bob:
+    with make_rest_client(onboarded, bob.token) as as_bob:
         # The call is allowed now, and fails only for its content.
         assert as_bob.post(f"{path}/onboard", json={"unknown": 1}).status_code == 400
         listed = [row for row in onboarded.json("cap", "list")["items"] if row["capabilities"] == [path]]
@@ -182,14 +182,14 @@ def test_granting_and_revoking_a_capability_take_effect_immediately(onboarded: S
 def test_revoked_token_is_refused_immediately(onboarded: Site, bob: Bob) -> None:
     token = str(onboarded.json("user", "token", "bob", "--label", "lost")["token"])
     assert status_of(onboarded, token) == 200
-    with client_of(onboarded, bob.token) as as_bob:
+    with make_rest_client(onboarded, bob.token) as as_bob:
         keys = {item["name"]: item["token_key"] for item in as_bob.get("/tokens/").json()["items"]}
-        with client_of(onboarded, onboarded.token) as admin:
+        with make_rest_client(onboarded, onboarded.token) as admin:
             assert admin.delete(f"/tokens/{keys['lost']}/").status_code == 404
         assert as_bob.delete(f"/tokens/{keys['lost']}/").status_code == 204
     assert status_of(onboarded, token) == 401
     for bad in (token[:-1], "x", "é"):
-        with client_of(onboarded, "") as http:
+        with make_rest_client(onboarded, "") as http:
             answer = http.get("/me/", headers=[(b"Authorization", f"Bearer {bad}".encode())])
         assert answer.status_code == 401
         assert answer.json()["hint"]

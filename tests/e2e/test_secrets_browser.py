@@ -14,7 +14,7 @@ from tests.support.require import require
 VALUE = "s3cr3t-of-the-browser"
 
 
-def looked_at(window: Visitor, name: str) -> None:
+def check_page_layout(window: Visitor, name: str) -> None:
     """Nothing is too wide or hard to read. Keep pictures where somebody wants to look at them (DMS_PICTURES)."""
     for theme in ("light", "dark"):
         window.page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
@@ -34,7 +34,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     page = window.open("/")
     page.get_by_role("link", name="Secrets", exact=True).click()
     expect(page.get_by_role("heading", name="No secrets yet")).to_be_visible()
-    looked_at(window, "secrets-empty")
+    check_page_layout(window, "secrets-empty")
     page.get_by_label("Name", exact=True).fill("API KEY")
     page.get_by_label("Value", exact=True).fill(VALUE)
     page.get_by_role("button", name="Store").click()
@@ -54,7 +54,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     assert VALUE not in page.content()
     page = window.open("/secrets/")
     expect(row.get_by_role("link", name="tool")).to_be_visible()
-    looked_at(window, "secrets")
+    check_page_layout(window, "secrets")
     page.get_by_label("Name", exact=True).fill("API_KEY")
     page.get_by_label("Value", exact=True).fill("another-value")
     page.get_by_label("Restart what uses it").check()
@@ -62,7 +62,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     expect(page.get_by_text("Restarting with the new value: tool")).to_be_visible()
     row.get_by_role("button", name="Delete").click()
     expect(page.get_by_role("dialog")).to_contain_text("It is used by tool.")
-    looked_at(window, "secrets-delete")
+    check_page_layout(window, "secrets-delete")
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_text("API_KEY is deleted")).to_be_visible()
     expect(row).to_have_count(0)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from dmsweb.testbed import release
-from tests.support.machine import Machine, machines
+from tests.support.machine import Machine, boot_machines
 from tests.support.releases import V0_1
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
@@ -77,7 +77,7 @@ def source(machine: Machine, *arguments: str, check: bool = True) -> Any:
     return machine.run("env", "PYTHONDONTWRITEBYTECODE=", str(ROOT / "dms"), *arguments, check=check)
 
 
-def only_container(machine: Machine) -> str:
+def get_only_container(machine: Machine) -> str:
     """Return the id of the machine's container. After each start, a node tries its firewall with three more."""
 
     def alone() -> str:
@@ -103,7 +103,7 @@ class Lab:
 
     def containers(self) -> set[str]:
         """Return the id of the one container of each machine."""
-        return {only_container(machine) for machine in (self.first, self.second)}
+        return {get_only_container(machine) for machine in (self.first, self.second)}
 
 
 @pytest.fixture(scope="module")
@@ -121,7 +121,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lab() -> Iterator[Lab]:
     """The site of the first machine, with the second one as its node, and a container on each."""
     require("root")
-    with machines(["alpha", "beta"]) as (first, second):
+    with boot_machines(["alpha", "beta"]) as (first, second):
         found = Lab(first, second)
         for machine in (first, second):
             machine.run("systemctl", "start", "docker")
@@ -238,7 +238,7 @@ def test_uninstall_removes_what_was_installed(lab):
 def alone() -> Iterator[Machine]:
     """A machine with a Docker Engine, and no site yet."""
     require("root")
-    with machines(["gamma"]) as (machine,):
+    with boot_machines(["gamma"]) as (machine,):
         machine.run("systemctl", "start", "docker")
         yield machine
 
@@ -262,9 +262,9 @@ def test_a_site_of_the_first_release_is_taken_over_with_its_container(alone, rel
     old("onboard", "--cpu", "1", "--ram", "3GiB", "--disk", "1GiB", "--no-gpu")
     peer = json.loads(old("get", "nodes", "--json").stdout)["items"][0]["peer_id"]
     old("deploy", "-f", "-", "--name", "kept", "--wait", stdin=SERVICE.format(peer=peer))
-    before = only_container(machine)
+    before = get_only_container(machine)
     source(machine, "install")
-    assert only_container(machine) == before
+    assert get_only_container(machine) == before
     (kept,) = json.loads(machine.run("dms", "get", "deployments", "--json").stdout)["items"]
     assert (kept["name"], kept["status"]) == ("kept", "Running")
 
@@ -283,7 +283,7 @@ def _rows(machine: Machine) -> dict[str, Any]:
 
 def test_adopted_site_migrates_to_postgresql_so_that_others_can_join(alone):
     install = (str(ROOT / "dms"), "install", "--address", alone.address)
-    before, container = _rows(alone), only_container(alone)
+    before, container = _rows(alone), get_only_container(alone)
     # Some machines have PostgreSQL's programs, but no cluster.
     alone.drop_databases()
     said = alone.run("env", "SIGNAL=TERM", "sh", "-c", INTERRUPTED, "sh", *install).stdout
@@ -295,7 +295,7 @@ def test_adopted_site_migrates_to_postgresql_so_that_others_can_join(alone):
     source(alone, *install[1:])
     assert "DATABASE_URL" in alone.run("cat", "/etc/dms/environment").stdout
     assert _rows(alone) == before
-    assert only_container(alone) == container
+    assert get_only_container(alone) == container
     assert alone.run("ls", "/var/lib/dms/db").stdout.split() == ["migrated.json", "postgresql"]
     assert alone.address in json.loads(source(alone, "install", "--json").stdout)["url"]
 

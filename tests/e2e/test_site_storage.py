@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import IMAGE, kill, node_worker, onboard_when_free
-from tests.support.backups import S3_KEYS, s3_bucket
+from tests.e2e.working import IMAGE, get_node_worker, kill_process, onboard_when_free
+from tests.support.backups import S3_KEYS, serve_s3_bucket
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from tests.support.workers import machines
+from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(900)
 WAIT_S = 180
@@ -39,7 +39,7 @@ nodes:
 """
 
 
-def ran(site: Site, folder: Path, name: str, read: str, files: str = "") -> str:
+def run_printing_task(site: Site, folder: Path, name: str, read: str, files: str = "") -> str:
     """Run a task that prints files and keeps them as its results; return its log."""
     (file := folder / f"{name}.yaml").write_text(TASK.format(image=IMAGE, read=read, files=files))
     site.cli("deploy", "-f", str(file), "--name", name, "--wait", timeout_s=WAIT_S)
@@ -77,10 +77,12 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
     (tmp_path / "pages" / "large").write_bytes(os.urandom(24 << 20))
     (tmp_path / "scans").mkdir()
     (tmp_path / "scans" / "first").write_text("published\n")
-    with s3_bucket(tmp_path / "s3") as address, running_site(QUICK) as site:
+    with serve_s3_bucket(tmp_path / "s3") as address, running_site(QUICK) as site:
         onboard_when_free(site)
         assert site.json("site", "storage")["Kind"] == "home"
-        assert "uploaded" in ran(site, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
+        assert "uploaded" in run_printing_task(
+            site, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}'
+        )
         (bundle,) = (path.name for path in site.home.glob("work/volumes/*/.files/bundles/*"))
         site.cli("volume", "create", "scans")
         site.cli("volume", "sync", str(tmp_path / "scans"), "scans")
@@ -99,7 +101,7 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
         site.cli("site", "storage", address, "--detach")
         with ThreadPoolExecutor(1) as pool:
             uploading = pool.submit(keep_uploading)
-            kill(site, node_worker(site))
+            kill_process(site, get_node_worker(site))
             wait_for(lambda: not site.ask(STATUS)["Moving"], timeout_s=WAIT_S, what="the move", every_s=0.5)
             moved.set()
             uploading.result()
@@ -115,7 +117,7 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
         assert results(site, "old", tmp_path / "first") == "uploaded\n"
         assert "diary" in site.cli("template", "show").stdout
         both = f"{{path: /in, bundle: {bundle!r}}}, {{path: /data, dataset: scans}}"
-        assert "published" in ran(site, tmp_path, "new", "/in/index /data/first", both)
+        assert "published" in run_printing_task(site, tmp_path, "new", "/in/index /data/first", both)
 
         bucket = tmp_path / "s3" / "data" / "backups"
         assert files_in(bucket, "/datasets/")
@@ -137,13 +139,13 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
 def test_the_logs_and_results_of_a_worker_node_outlive_it(tmp_path: Path) -> None:
     require("docker")
     (share := tmp_path / "share").mkdir()
-    with machines(QUICK) as site:
+    with run_machines(QUICK) as site:
         worker, host = site.join("second"), site.host
         site.reached("second", "not onboarded")
         onboard_when_free(host, "--node", "second")
-        said = {"before": ran(host, tmp_path, "before", "/etc/hostname")}
+        said = {"before": run_printing_task(host, tmp_path, "before", "/etc/hostname")}
         assert host.json("site", "storage", str(share), timeout_s=WAIT_S)["Moving"] is False
-        said["after"] = ran(host, tmp_path, "after", "/etc/hostname")
+        said["after"] = run_printing_task(host, tmp_path, "after", "/etc/hostname")
         wait_for(lambda: host.ask(STATUS)["Files"] == 4, timeout_s=WAIT_S, what="both logs and results")
         worker.cli("down")
         shutil.rmtree(worker.home)

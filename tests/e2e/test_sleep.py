@@ -9,22 +9,31 @@ from contextlib import ExitStack, contextmanager
 import httpx
 import pytest
 
-from tests.e2e.test_forward import forwarded
-from tests.e2e.working import IMAGE, call, deploy, ensemble, info, onboard_when_free, reached, shut_down
+from tests.e2e.test_forward import forward_port
+from tests.e2e.working import (
+    IMAGE,
+    call,
+    deploy,
+    get_deployment_info,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("sleep")]
-ATTENTIVE = {"DMS_ALLOCATION_SAMPLE_S": "2", "DMS_DEMAND_LOOK_S": "2"}
+QUICK_SLEEP_TIMERS = {"DMS_ALLOCATION_SAMPLE_S": "2", "DMS_DEMAND_LOOK_S": "2"}
 # Each start adds a letter to a file of the container.
 COUNTS_STARTS = "trap exit TERM; printf x >> /tmp/starts; httpd -f -p 8000 -h /tmp & wait"
 
 
 @contextmanager
-def attentive_sites():
+def run_quick_sleep_sites():
     """Give a site that offers nothing yet, and one that lends it a core."""
     with ExitStack() as stack:
-        asking, providing = (stack.enter_context(running_site(ATTENTIVE)) for _ in range(2))
+        asking, providing = (stack.enter_context(running_site(QUICK_SLEEP_TIMERS)) for _ in range(2))
         onboard_when_free(providing)
         link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
         providing.cli("join", link, "--yes")
@@ -33,7 +42,7 @@ def attentive_sites():
 
 @pytest.fixture(scope="module")
 def sites():
-    with attentive_sites() as made:
+    with run_quick_sleep_sites() as made:
         yield made
 
 
@@ -43,12 +52,14 @@ def is_asleep(site, key):
     return shown["status"] == "Completed" and shown["asleep_at"]
 
 
-def sleeps(site, key):
+def wait_until_asleep(site, key):
     wait_for(lambda: is_asleep(site, key), timeout_s=180, what="its sleep", every_s=1)
 
 
-def timeline(site, key):
-    return "\n".join(f"{event['at'][11:23]} {event['text']}" for event in info(site, key)["Events"])
+def format_timeline(site, key):
+    return "\n".join(
+        f"{event['at'][11:23]} {event['text']}" for event in get_deployment_info(site, key)["Events"]
+    )
 
 
 def curl(site, token):
@@ -56,8 +67,8 @@ def curl(site, token):
     return subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
 
 
-def whole_core():
-    job = ensemble("trap exit TERM; sleep 600 & wait")
+def request_whole_core():
+    job = make_ensemble("trap exit TERM; sleep 600 & wait")
     job["allocations"]["one"]["resources"]["cpu"] = {"cores": 1}
     return job
 
@@ -68,28 +79,28 @@ def test_http_ssh_and_forward_each_wake_the_container_with_its_files(sites, tmp_
     key = site.cli(
         "run", "--name", "nap", "--sleep-after", "5s", IMAGE, "sh", "-c", COUNTS_STARTS
     ).stdout.strip()
-    sleeps(site, key)
+    wait_until_asleep(site, key)
     assert "Sleeping" in site.cli("ps").stdout and "Sleep frees 0.5 cores" in site.cli("usage").stderr
     token = site.cli("service-token", "new", "nap", "8000").stdout.strip()
-    assert curl(site, token).communicate()[0] == "xx", timeline(site, key)
-    sleeps(site, key)
+    assert curl(site, token).communicate()[0] == "xx", format_timeline(site, key)
+    wait_until_asleep(site, key)
     assert site.cli("ssh", "nap", "--", "cat", "/tmp/starts").stdout == "xxx"
-    sleeps(site, key)
-    with forwarded(site, "nap", "0:8000") as (port, _):
+    wait_until_asleep(site, key)
+    with forward_port(site, "nap", "0:8000") as (port, _):
         assert httpx.get(f"http://127.0.0.1:{port}/starts", trust_env=False, timeout=120).text == "xxxx"
-    sleeps(site, key)
+    wait_until_asleep(site, key)
     site.cli("stop", "nap")
     assert "terminated" in curl(site, token).communicate()[0]
 
 
 def test_sleeping_container_on_a_lent_machine_survives_pruning_and_waits_for_capacity(sites):
     asking, providing = sites
-    key = deploy(asking, ensemble(COUNTS_STARTS) | {"sleep_after": "5s"}, Name="guest")
-    sleeps(asking, key)
+    key = deploy(asking, make_ensemble(COUNTS_STARTS) | {"sleep_after": "5s"}, Name="guest")
+    wait_until_asleep(asking, key)
     assert key not in providing.cli("prune", "--all", "--all-owners", "--json").stdout
-    reached(providing, other := deploy(providing, whole_core()), "Running")
+    wait_for_status(providing, other := deploy(providing, request_whole_core()), "Running")
     held = curl(asking, call(asking, "open/token/new", EnsembleID=key, Port=8000)["Token"])
     wait_for(lambda: asking.read(f"/deployments/{key}/")["queue_place"] == 1, timeout_s=60, what="its place")
     shut_down(providing, other)
-    assert held.communicate()[0] == "xx", timeline(asking, key)
+    assert held.communicate()[0] == "xx", format_timeline(asking, key)
     shut_down(asking, key)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.machine import Machine, machines
+from tests.support.machine import Machine, boot_machines
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
@@ -56,7 +56,7 @@ class Site:
 @pytest.fixture
 def pc() -> Iterator[Machine]:
     require("root")
-    with machines(["pc"]) as (machine,):
+    with boot_machines(["pc"]) as (machine,):
         machine.run("systemctl", "start", "docker", "dbus", "systemd-logind")
         yield machine
 

@@ -11,14 +11,30 @@ import pytest
 from openai import OpenAI
 from playwright.sync_api import expect
 
-from tests.e2e.browser import shown_deployment, visitor
-from tests.e2e.test_notebook import opened, signed_up
-from tests.e2e.test_sleep import ATTENTIVE, attentive_sites, is_asleep, sleeps, timeline, whole_core
-from tests.e2e.working import call, deploy, ensemble, info, kill, onboard_when_free, reached, shut_down
+from tests.e2e.browser import open_window, wait_for_deployment_page
+from tests.e2e.test_notebook import open_notebook, sign_up
+from tests.e2e.test_sleep import (
+    QUICK_SLEEP_TIMERS,
+    format_timeline,
+    is_asleep,
+    request_whole_core,
+    run_quick_sleep_sites,
+    wait_until_asleep,
+)
+from tests.e2e.working import (
+    call,
+    deploy,
+    get_deployment_info,
+    kill_process,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.apps.editors import CODE_SERVER, JUPYTERLAB
 from tests.support.apps.installed import GGUF_FILE
 from tests.support.apps.models import LLAMA_CPP
-from tests.support.apps.uses import Editor, unless_in_rotation
+from tests.support.apps.uses import Editor, mark_unless_in_rotation
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -33,9 +49,9 @@ ANSWER_S = 20
 
 
 def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
-    with running_site(ATTENTIVE) as site, visitor(browser, site) as ada:
+    with running_site(QUICK_SLEEP_TIMERS) as site, open_window(browser, site) as ada:
         onboard_when_free(site)
-        signed_up(ada, "ada", "deployer")
+        sign_up(ada, "ada", "deployer")
         page = ada.open("/deployments/new/?template=jupyterlab")
         page.get_by_text("More options").click()
         page.get_by_label("Image").fill(JUPYTERLAB.build())
@@ -44,7 +60,7 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
         page.get_by_label("Sleep after").fill("25s")
         page.get_by_role("button", name="Deploy", exact=True).click()
         expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
-        lab = opened(ada, key := shown_deployment(page))
+        lab = open_notebook(ada, key := wait_for_deployment_page(page))
         lab.locator(".jp-LauncherCard[data-category='Notebook']").first.click(timeout=120_000)
         expect(lab.get_by_text("Python 3 (ipykernel) | Idle")).to_be_visible(timeout=120_000)
         lab.locator(".jp-Notebook .cm-content").first.click()
@@ -56,10 +72,10 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
             lab.locator(".jp-Dialog .jp-mod-accept").click()  # the first save asks for a name
         link = f"{lab.url.split('/lab')[0]}/lab/tree/Untitled.ipynb"
         lab.close()
-        sleeps(site, key)
+        wait_until_asleep(site, key)
         expect(page.locator("#deployment-head .page-title")).to_contain_text("Sleeping")
 
-        reached(site, job := deploy(site, whole_core()), "Running")
+        wait_for_status(site, job := deploy(site, request_whole_core()), "Running")
         lab = ada.context.new_page()
         lab.goto(link)
         expect(lab.get_by_role("status")).to_contain_text("place 1 of 1 in the queue")
@@ -68,33 +84,33 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
         expect(lab.locator(".jp-DirListing")).to_contain_text("trained.txt")
 
         # The open tab neither keeps it awake nor wakes it.
-        sleeps(site, key)
+        wait_until_asleep(site, key)
         lab.wait_for_event("response", lambda answer: answer.status == 503, timeout=120_000)
-        assert is_asleep(site, key) and timeline(site, key).count("woke it") == 1
+        assert is_asleep(site, key) and format_timeline(site, key).count("woke it") == 1
 
 
-@unless_in_rotation(Editor, pytest.mark.soak)
+@mark_unless_in_rotation(Editor, pytest.mark.soak)
 def test_open_code_server_tab_neither_prevents_sleep_nor_wakes_the_deployment(browser):
-    editor = ensemble(
+    editor = make_ensemble(
         ["--auth", "none", "--bind-addr", "0.0.0.0:8080", "/tmp"], image=CODE_SERVER.build(), disk="1GiB"
     )
     editor["allocations"]["one"]["resources"] |= {"cpu": {"cores": 1}, "ram": {"size": "2GiB"}}
-    with running_site(ATTENTIVE) as site, visitor(browser, site) as guest:
+    with running_site(QUICK_SLEEP_TIMERS) as site, open_window(browser, site) as guest:
         onboard_when_free(site)
-        reached(site, key := deploy(site, editor | {"sleep_after": "65s"}, Name="editor"), "Running")
+        wait_for_status(site, key := deploy(site, editor | {"sleep_after": "65s"}, Name="editor"), "Running")
         call(site, "publish", EnsembleID=key, Port=8080, Access="everybody")
         tab = guest.context.new_page()
         tab.goto(site.url.replace("127.0.0.1", "editor.localhost"))
         expect(tab.locator(".monaco-workbench")).to_be_visible(timeout=180_000)
         tab.get_by_text("reconnect").first.wait_for(timeout=400_000)
-        sleeps(site, key)
+        wait_until_asleep(site, key)
         tab.wait_for_event("websocket", timeout=120_000).wait_for_event("socketerror")
-        assert is_asleep(site, key) and "woke it" not in timeline(site, key)
+        assert is_asleep(site, key) and "woke it" not in format_timeline(site, key)
 
 
 def model(image, alias):
     """Two copies, of which each site has room for one, and for its successor."""
-    tree = ensemble(
+    tree = make_ensemble(
         ["-m", GGUF_FILE, "-c", "2048", "--cache-ram", "0", "--alias", alias],
         image=image,
         autoscale={"min": 0, "max": 2, "requests": 1, "shrink_after": "15s"},
@@ -123,10 +139,10 @@ def streamed(client, tokens):
 
 def test_model_scales_from_zero_to_two_sites_and_back_without_cutting_a_response():
     image = LLAMA_CPP.build()
-    with attentive_sites() as (site, _), ThreadPoolExecutor(3) as pool:
+    with run_quick_sleep_sites() as (site, _), ThreadPoolExecutor(3) as pool:
         onboard_when_free(site)
         key = deploy(site, model(image, "v1"), Name="llm")
-        sleeps(site, key)
+        wait_until_asleep(site, key)
         token = site.cli("service-token", "new", "llm", "8080").stdout.strip()
         client, over, answers = OpenAI(base_url=f"{site.url}/v1", api_key=token), threading.Event(), []
         streamed(client, 1)
@@ -163,18 +179,18 @@ def test_model_scales_from_zero_to_two_sites_and_back_without_cutting_a_response
             wait_for(lambda: len(serving(2)) == 1, timeout_s=300, what="one copy for one user", every_s=2)
         finally:
             over.set()
-            print(timeline(site, key), answers)
+            print(format_timeline(site, key), answers)
         assert [user.result() for user in users] == [None] * 3
-        sleeps(site, key)
-        assert "one shrinks from 2 to 1" in timeline(site, key)
+        wait_until_asleep(site, key)
+        assert "one shrinks from 2 to 1" in format_timeline(site, key)
 
         # The client repeats the request that the killed site has held.
         asking = pool.submit(streamed, client.with_options(max_retries=12), 5)
         wait_for(lambda: not is_asleep(site, key), what="its wake")
-        reached(site, key, "Provisioning")
-        kill(site, "supervisor")  # the kernel ends its children
+        wait_for_status(site, key, "Provisioning")
+        kill_process(site, "supervisor")  # the kernel ends its children
         wait_for(lambda: not site.json("status")["running"], what="the end of the site")
         site.up()
         assert asking.result() == "v2"
-        assert [copy["status"] for copy in info(site, key)["Allocations"]] == ["running"]
+        assert [copy["status"] for copy in get_deployment_info(site, key)["Allocations"]] == ["running"]
         shut_down(site, key)

@@ -17,13 +17,13 @@ import httpx
 import pytest
 import yaml
 
-from tests.integration.test_across import peer_of, status, where
+from tests.integration.test_across import get_peer_id, get_placement, get_status
 from tests.support import shop_images
-from tests.support.remains import private_keys, remains, routers
+from tests.support.remains import list_leftovers, list_routers, read_private_keys
 from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(900)
@@ -59,7 +59,7 @@ class Shop:
             "command": ["sh", "-c", shop_images.POSTGRES],
             "volumes": ["data:/var/lib/postgresql/data"],
             "healthcheck": {"test": ["CMD", "pg_isready", "-h", "127.0.0.1"], **CHECK},
-            "x-dms": {"node": "back", "peer": peer_of(self.bed.sites[1])},
+            "x-dms": {"node": "back", "peer": get_peer_id(self.bed.sites[1])},
         }
         web = {
             "image": shop_images.BASE,
@@ -68,7 +68,7 @@ class Shop:
             "ports": [f"{PORT}:8000"],
             "depends_on": {"db": {"condition": "service_healthy"}},
             "healthcheck": {"test": ["CMD", "wget", "-qO-", "http://127.0.0.1:8000/health"], **CHECK},
-            "x-dms": {"node": "front", "peer": peer_of(self.home)},
+            "x-dms": {"node": "front", "peer": get_peer_id(self.home)},
         }
         tree = {"name": "shop", "services": {"db": db | usual, "web": web | usual}, "volumes": {"data": {}}}
         (file := self.folder / "compose.yaml").write_text(yaml.safe_dump(tree))
@@ -98,8 +98,8 @@ class Shop:
         listed = wait_for(lambda: self.ask("GET", "/orders"), what="the list of orders")
         assert listed is not None
         assert set(listed.json()) >= self.confirmed
-        wait_for(lambda: status(self.home, self.key) == "Running", what="Running", timeout_s=WAIT_S)
-        self.keys |= {key for site in self.bed.sites for key in private_keys(site)}
+        wait_for(lambda: get_status(self.home, self.key) == "Running", what="Running", timeout_s=WAIT_S)
+        self.keys |= {key for site in self.bed.sites for key in read_private_keys(site)}
 
     def timeline(self) -> str:
         return self.home.cli("get", "events", self.key, "-o", "wide").stdout
@@ -109,26 +109,26 @@ class Shop:
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     for program in ("nft", "wg", "wireguard_go", "dnsmasq"):
         require(program)
-    with made("--nodes", "3", "--lans", "--nat", "site2", "--nat", "site3") as bed:
+    with create_testbed("--nodes", "3", "--lans", "--nat", "site2", "--nat", "site3") as bed:
         for site in bed.sites:
             with closing(docker.DockerClient(site.docker, timeout=WAIT_S)) as engine:
-                shop_images.give(engine)
+                shop_images.build_shop_images(engine)
         yield Shop(bed, tmp_path_factory.mktemp("shop"))
 
 
 def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> None:
     first, second, _ = shop.bed.sites
     shop.apply("1")
-    assert where(first, shop.key) == {"front": peer_of(first), "back": peer_of(second)}
+    assert get_placement(first, shop.key) == {"front": get_peer_id(first), "back": get_peer_id(second)}
     shop.works()
-    assert [len(routers(site)) for site in shop.bed.sites] == [1, 1, 0]
+    assert [len(list_routers(site)) for site in shop.bed.sites] == [1, 1, 0]
 
 
 @pytest.mark.parametrize("number", rotate([0, 1], 1, others=pytest.mark.soak))
 def test_application_recovers_after_a_router_was_killed(shop: Shop, number: int) -> None:
     site = shop.bed.sites[number]
     with closing(docker.APIClient(site.docker)) as engine:
-        (router,) = routers(site)
+        (router,) = list_routers(site)
         engine.kill(router)
     shop.works()
 
@@ -168,17 +168,19 @@ def test_a_new_version_of_the_application_finds_the_database(shop: Shop) -> None
 def test_the_application_follows_its_database_to_another_site(shop: Shop) -> None:
     first, second, third = shop.bed.sites
     first.cli("move", shop.key, "--only", "back", "--to", third.did, "--wait", timeout_s=2 * WAIT_S)
-    assert where(first, shop.key)["back"] == peer_of(third)
+    assert get_placement(first, shop.key)["back"] == get_peer_id(third)
     shop.works()
-    wait_for(lambda: not routers(second), what="the end of the router that is not needed", timeout_s=WAIT_S)
+    wait_for(
+        lambda: not list_routers(second), what="the end of the router that is not needed", timeout_s=WAIT_S
+    )
 
 
 def test_no_container_network_rule_or_key_remains_after_the_end(shop: Shop) -> None:
     assert shop.keys
     # The control: the search sees each kind while the deployment runs.
-    assert {"containers", "networks", "rules", "ports"} <= set(remains(shop.home, shop.keys))
+    assert {"containers", "networks", "rules", "ports"} <= set(list_leftovers(shop.home, shop.keys))
     (planted := shop.home.home / "planted").write_text(min(shop.keys))
-    assert str(planted) in remains(shop.home, shop.keys)["keys"]
+    assert str(planted) in list_leftovers(shop.home, shop.keys)["keys"]
     planted.unlink()
 
     shop.home.cli("rm", shop.key, "--force", timeout_s=WAIT_S)
@@ -186,11 +188,11 @@ def test_no_container_network_rule_or_key_remains_after_the_end(shop: Shop) -> N
         wait_for(partial(runs_nothing, site, shop.key), what=f"the end on {site.name}", timeout_s=WAIT_S)
     for site in shop.bed.sites:
         site.cli("down")
-    assert [remains(site, shop.keys) for site in shop.bed.sites] == [{}, {}, {}]
+    assert [list_leftovers(site, shop.keys) for site in shop.bed.sites] == [{}, {}, {}]
 
 
 def runs_nothing(site: BedSite, key: str) -> bool:
     with closing(docker.APIClient(site.docker)) as engine:
-        return not routers(site) and not engine.containers(
+        return not list_routers(site) and not engine.containers(
             all=True, filters={"label": f"{LABEL}.deployment={key}"}
         )

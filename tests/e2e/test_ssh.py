@@ -19,10 +19,10 @@ import pytest
 
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
-from tests.e2e.working import column, deploy, ensemble, reached, shut_down
-from tests.support.programs import image
+from tests.e2e.working import deploy, make_ensemble, query_column, shut_down, wait_for_status
+from tests.support.programs import build_image
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import ROOT
 
 BLOB = random.Random(57).randbytes(9 << 20)
@@ -76,7 +76,7 @@ class Computer:
                 process.terminate()
 
 
-def listens(port):
+def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
@@ -85,7 +85,7 @@ def list_processes(site, deployment):
     return site.cli("exec", deployment, "--", "ps").stdout
 
 
-def stop_is_explained(site, computer, deployment):
+def check_stop_is_explained(site, computer, deployment):
     with computer.started("ssh", f"{deployment[:12]}.dms", "echo in; sleep 600") as session:
         assert session.stdout.readline() == b"in\n"
         site.cli("stop", deployment)
@@ -93,12 +93,12 @@ def stop_is_explained(site, computer, deployment):
         assert b"shutdown asked for by" in session.stderr.read()
 
 
-def commands_work(computer, host):
+def check_commands(computer, host):
     done = computer.run("ssh", host, "cat; echo b >&2; exit 7", stdin=BLOB, code=7)
     assert (done.stdout == BLOB, done.stderr) == (True, b"b\n")
 
 
-def copies_work(computer, host):
+def check_file_copies(computer, host):
     (computer.folder / "tree/deep").mkdir(parents=True)
     (computer.folder / "tree/deep/it's a blob").write_bytes(BLOB)
     (computer.folder / "tree/deep/it's a blob").chmod(0o750)
@@ -114,18 +114,18 @@ def copies_work(computer, host):
     computer.run("ssh", host, "rm -r d")
 
 
-def forwards_work(computer, host):
+def check_port_forwards(computer, host):
     computer.run("ssh", host, SERVER)
-    local, socks = free_port(), free_port()
+    local, socks = find_free_port(), find_free_port()
     with computer.started("ssh", "-N", f"-L{local}:localhost:7100", f"-D{socks}", host):
-        wait_for(lambda: listens(socks), what="the proxy", timeout_s=60)
+        wait_for(lambda: is_listening(socks), what="the proxy", timeout_s=60)
         direct = [f"http://127.0.0.1:{local}/"] * 20
         assert computer.says("curl", "-sSZ", "--noproxy", "*", *direct).split() == ["inside"] * 20
         through = ("--noproxy", "", "--socks5-hostname", f"127.0.0.1:{socks}")
         assert computer.says("curl", "-sS", *through, "http://localhost:7100/") == "inside"
 
 
-def rsync_and_git_work(computer, host):
+def check_rsync_and_git(computer, host):
     (computer.folder / "project").mkdir()
     (computer.folder / "project/blob").write_bytes(BLOB)
     computer.run("rsync", "-a", "-e", computer.environment["GIT_SSH_COMMAND"], "project/", f"{host}:synced/")
@@ -144,28 +144,28 @@ def rsync_and_git_work(computer, host):
 
 
 @contextmanager
-def debian_image(folder, tag="dms-test/workbench:1"):
+def build_ssh_tools_image(folder, tag="dms-test/workbench:1"):
     """An image with Debian's own shell, rsync and git, and a user who is not root."""
     require("rsync")
     links = "".join(f"RUN ln -s git /usr/bin/git-{name}-pack\n" for name in ("upload", "receive"))
     user = "RUN echo ada:x:1000:1000::/home/ada:/bin/sh >>/etc/passwd; mkdir -p /home/ada; chown 1000 /home/ada\n"
-    with image(tag, folder, f"{links}{user}USER ada\n", "bash", "rsync", "git", "ssh-add") as made:
+    with build_image(tag, folder, f"{links}{user}USER ada\n", "bash", "rsync", "git", "ssh-add") as made:
         yield made
 
 
 @pytest.fixture(scope="module")
 def box(site):
-    key = deploy(site, ensemble(STAYS), Name="Box")
-    reached(site, key, "Running")
+    key = deploy(site, make_ensemble(STAYS), Name="Box")
+    wait_for_status(site, key, "Running")
     yield key
     shut_down(site, key)
 
 
 @pytest.fixture(scope="module")
 def bench(site, tmp_path_factory):
-    with debian_image(tmp_path_factory.mktemp("image")) as tag:
-        key = deploy(site, ensemble(STAYS, image=tag), Name="work.bench")
-        reached(site, key, "Running")
+    with build_ssh_tools_image(tmp_path_factory.mktemp("image")) as tag:
+        key = deploy(site, make_ensemble(STAYS, image=tag), Name="work.bench")
+        wait_for_status(site, key, "Running")
         yield key
         shut_down(site, key)
 
@@ -177,20 +177,20 @@ def computer(site, tmp_path):
 
 
 def test_ssh_command_gets_stdin_and_returns_both_streams_and_its_exit_code(computer, box):
-    commands_work(computer, "Box.dms")
+    check_commands(computer, "Box.dms")
 
 
 @pytest.mark.ci
 def test_scp_and_sftp_need_no_program_in_the_image(computer, box):
-    copies_work(computer, "one.Box.dms")
+    check_file_copies(computer, "one.Box.dms")
 
 
 def test_a_server_on_the_containers_loopback_is_reached_through_both_kinds_of_forward(computer, box):
-    forwards_work(computer, "Box.dms")
+    check_port_forwards(computer, "Box.dms")
 
 
 def test_rsync_and_git_work(computer, bench):
-    rsync_and_git_work(computer, "work.bench.dms")
+    check_rsync_and_git(computer, "work.bench.dms")
 
 
 def test_a_forward_is_dialled_in_the_container_and_not_on_the_node(site, computer, box):
@@ -271,7 +271,7 @@ def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, compute
     computer.run("dms", "ssh-config", "--remove")
     assert computer.says("dms", "ssh", "Box", "one", "--", "printf", "%s|", "a b", "$c") == "a b|$c|"
     wanted = "SELECT request FROM capabilities_auditentry WHERE request LIKE '%over ssh: printf%'"
-    wait_for(lambda: column(site, wanted), what="the entry")
+    wait_for(lambda: query_column(site, wanted), what="the entry")
 
 
 def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp_path):
@@ -298,9 +298,9 @@ def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp
 
 
 def test_session_is_told_that_its_deployment_was_stopped(site, computer):
-    deployment = deploy(site, ensemble(STAYS))
-    reached(site, deployment, "Running")
-    stop_is_explained(site, computer, deployment)
+    deployment = deploy(site, make_ensemble(STAYS))
+    wait_for_status(site, deployment, "Running")
+    check_stop_is_explained(site, computer, deployment)
 
 
 def test_host_name_is_never_executed_by_the_shell(computer):

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.test_ssh import STAYS, Computer
-from tests.e2e.working import deploy, ensemble, reached, shut_down
-from tests.support.engine import client
-from tests.support.programs import image
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
+from tests.support.programs import build_image
 from tests.support.require import require
 from tests.support.services import wait_for
 
@@ -162,13 +162,13 @@ def twin_image(tmp_path_factory):
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{os.environ['PATH']}:{sshd.parent}:{helpers}")
-        with image("dms-test/sshd:1", folder, dockerfile, *programs) as tag:
+        with build_image("dms-test/sshd:1", folder, dockerfile, *programs) as tag:
             yield tag
 
 
 @pytest.fixture(scope="module")
 def sshd_settings(twin_image):
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         container = engine.containers.run(twin_image, ["sh", "-c", STAYS], detach=True, network_mode="none")
         proxy = shlex.join(["docker", "exec", "-i", str(container.id), "/usr/bin/sshd", "-i"])
         yield f"ProxyCommand {proxy}\nStrictHostKeyChecking no\nUserKnownHostsFile /dev/null\n"
@@ -178,8 +178,8 @@ def sshd_settings(twin_image):
 @pytest.fixture(scope="module")
 def computer(site, twin_image, tmp_path_factory):
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    deployment = deploy(site, ensemble(STAYS, image=twin_image, resources=resources), Name="twin")
-    reached(site, deployment, "Running")
+    deployment = deploy(site, make_ensemble(STAYS, image=twin_image, resources=resources), Name="twin")
+    wait_for_status(site, deployment, "Running")
     yield Computer.of(site, tmp_path_factory.mktemp("computer"))
     shut_down(site, deployment)
 

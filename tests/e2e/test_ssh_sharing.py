@@ -20,10 +20,18 @@ from dmsweb.cli.ssh.sharing import SERVERS_MAX, SUSPEND_S
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
-from tests.e2e.test_sleep import ATTENTIVE, sleeps
-from tests.e2e.test_ssh import SERVER, STAYS, Computer, commands_work, listens
-from tests.e2e.working import call, deploy, ensemble, leave_nothing, onboard_when_free, reached, shut_down
-from tests.support.services import free_port, wait_for
+from tests.e2e.test_sleep import QUICK_SLEEP_TIMERS, wait_until_asleep
+from tests.e2e.test_ssh import SERVER, STAYS, Computer, check_commands, is_listening
+from tests.e2e.working import (
+    call,
+    deploy,
+    make_ensemble,
+    onboard_when_free,
+    remove_all_work,
+    shut_down,
+    wait_for_status,
+)
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 
 pytestmark = pytest.mark.xdist_group("ssh-sharing")
@@ -33,17 +41,17 @@ MACOS_PATH_MAX = 103
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(ATTENTIVE) as site:
+    with running_site(QUICK_SLEEP_TIMERS) as site:
         onboard_when_free(site)
         site.cli("user", "add", "gus", "--role", "deployer")
         yield site
-        leave_nothing(site)
+        remove_all_work(site)
 
 
 def start_deployment(site, name, **fields):
     resources = {"cpu": {"cores": 0.2}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    key = deploy(site, ensemble(STAYS, resources=resources) | fields, Name=name)
-    reached(site, key, "Running")
+    key = deploy(site, make_ensemble(STAYS, resources=resources) | fields, Name=name)
+    wait_for_status(site, key, "Running")
     return key
 
 
@@ -100,7 +108,7 @@ def log_in_guest(site, computer, box):
 
 def test_commands_share_a_server_and_keep_their_own_user(computer, box):
     server, path = start_server(computer)
-    commands_work(computer, "box.dms")
+    check_commands(computer, "box.dms")
     assert [computer.says("ssh", host, "id -u") for host in ("1234@box.dms", "box.dms")] == ["1234", "0"]
     computer.run("scp", "box.dms:/etc/hostname", ".")
     assert find_servers(computer) == {server: path}
@@ -124,7 +132,7 @@ def test_other_service_deployment_token_or_site_gets_another_server(site, comput
         assert b"not found" in computer.run("ssh", host, "true", code=255).stderr
     computer.environment["DMS_TOKEN"] = "wrong"
     assert b"token" in computer.run("ssh", "box.dms", "true", code=255).stderr
-    computer.environment |= {"DMS_TOKEN": site.token, "DMS_URL": f"http://127.0.0.1:{free_port()}"}
+    computer.environment |= {"DMS_TOKEN": site.token, "DMS_URL": f"http://127.0.0.1:{find_free_port()}"}
     assert b"refuses the connection" in computer.run("ssh", "box.dms", "true", code=255).stderr
     assert server in find_servers(computer)
 
@@ -157,15 +165,15 @@ def test_ssh_works_without_sharing(computer, box, cause):
 def test_forward_ends_with_its_command_and_reports_errors(computer, box):
     server, _ = start_server(computer)
     computer.run("ssh", "box.dms", SERVER)
-    port, closed = free_port(), free_port()
+    port, closed = find_free_port(), find_free_port()
     with computer.started(
         "ssh", "-N", f"-L{closed}:localhost:9", f"-L{port}:localhost:7100", "box.dms"
     ) as ssh:
-        wait_for(lambda: listens(port), what="the forward", timeout_s=60)
+        wait_for(lambda: is_listening(port), what="the forward", timeout_s=60)
         assert computer.says("curl", "-sS", "--noproxy", "*", f"http://127.0.0.1:{port}/") == "inside"
-        assert listens(closed) and b"Connection refused" in ssh.stderr.readline()
+        assert is_listening(closed) and b"Connection refused" in ssh.stderr.readline()
         assert ssh.poll() is None
-    assert not listens(port)
+    assert not is_listening(port)
     assert list(find_servers(computer)) == [server]
 
 
@@ -186,9 +194,9 @@ def test_replacing_the_deployment_ends_the_server_and_serves_the_next_command(si
     hosts = ("passed.dms", "one.passed.dms")
     for host in hosts:
         computer.run("ssh", host, "touch /tmp/old")
-    new = deploy(site, ensemble(STAYS), Name="passed", Replace=True)
-    reached(site, old, "Completed")
-    reached(site, new, "Running")
+    new = deploy(site, make_ensemble(STAYS), Name="passed", Replace=True)
+    wait_for_status(site, old, "Completed")
+    wait_for_status(site, new, "Running")
     for host in hosts:
         assert computer.run("ssh", host, "test ! -e /tmp/old").stderr == b""
     wait_for_end(computer, server)
@@ -222,7 +230,7 @@ def test_shared_server_does_not_prevent_sleep_and_shows_wake_progress(site, comp
     computer.environment[CHECK] = "1"
     computer.run("ssh", "nap.dms", "true")
     (server,) = find_servers(computer)
-    sleeps(site, key)
+    wait_until_asleep(site, key)
     assert b"nap wakes up" in computer.run("ssh", "nap.dms", "true").stderr
     assert list(find_servers(computer)) == [server]
     call(site, "shutdown", ID=key)

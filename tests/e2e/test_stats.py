@@ -12,15 +12,8 @@ import docker
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.working import (
-    IMAGE,
-    deploy,
-    ensemble,
-    onboard_when_free,
-    reached,
-    shut_down,
-)
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.working import IMAGE, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -48,8 +41,8 @@ def stop(site: Site, key: str) -> dict[str, Any]:
 
 
 def test_stats_command_prints_once_and_in_watch_mode(quick: Site) -> None:
-    key = deploy(quick, ensemble(BUSY))
-    reached(quick, key, "Running")
+    key = deploy(quick, make_ensemble(BUSY))
+    wait_for_status(quick, key, "Running")
 
     def measured() -> dict[str, Any] | None:
         (one,) = quick.json("stats", key)["Allocations"]
@@ -66,13 +59,13 @@ def test_stats_command_prints_once_and_in_watch_mode(quick: Site) -> None:
     # It goes on with every sample, and ends when nothing is left that could run.
     lines = quick.cli("stats", key, "--watch", "--json").stdout.splitlines()
     assert json.loads(lines[-1])["Allocations"][0]["status"] != "pending"
-    reached(quick, key, "Completed")
+    wait_for_status(quick, key, "Completed")
 
 
 def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> None:
-    key = deploy(quick, ensemble(BUSY))
-    reached(quick, key, "Running")
-    with visitor(browser, quick) as window:
+    key = deploy(quick, make_ensemble(BUSY))
+    wait_for_status(quick, key, "Running")
+    with open_window(browser, quick) as window:
         state = log_in(window)
         page = window.open(f"/deployments/{key}/usage/")
         page.evaluate("window.stayed = true")
@@ -89,7 +82,7 @@ def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> No
         expect(page.locator("#chart-memory")).to_have_attribute("aria-label", re.compile("last day"))
         assert window.violations() == []
         assert window.complaints == []
-    with visitor(browser, quick, width=390, theme="dark", state=state) as narrow:
+    with open_window(browser, quick, width=390, theme="dark", state=state) as narrow:
         held = []
 
         def answer_one_request_late(route):
@@ -131,7 +124,7 @@ def test_a_container_is_started_listed_and_stopped(quick: Site) -> None:
     resources = {"CPU": 0.05, "RAM": "64MiB", "Disk": "64MiB"}
     request = {"Image": IMAGE, "Cmd": ["sleep", "1000"], "Name": "single", "Resources": resources}
     started = quick.json("actor", "cmd", "/dms/node/container/start", json.dumps(request))
-    reached(quick, started["EnsembleID"], "Running")
+    wait_for_status(quick, started["EnsembleID"], "Running")
     listed = quick.json("actor", "cmd", "/dms/node/container/list")["Containers"]
     (own,) = [one for one in listed if one["AllocationID"] == started["AllocationID"]]
     engine = docker.from_env()
@@ -140,4 +133,4 @@ def test_a_container_is_started_listed_and_stopped(quick: Site) -> None:
     finally:
         engine.close()
     assert stop(quick, own["ContainerName"])["OK"] is True
-    reached(quick, started["EnsembleID"], "Completed")
+    wait_for_status(quick, started["EnsembleID"], "Completed")

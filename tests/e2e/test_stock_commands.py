@@ -13,12 +13,12 @@ import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import TIMEOUT_MS, Visitor, chromium, visitor
-from tests.e2e.working import deploy, ensemble, reached, shut_down
-from tests.support.pseudo import Pseudo
+from tests.e2e.browser import TIMEOUT_MS, Visitor, open_window, run_chromium
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.pseudo import TerminalProcess
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, wait_for
-from tests.support.stock import PASSWORD, Stock, ending
+from tests.support.services import find_free_port, wait_for
+from tests.support.stock import PASSWORD, DjangoCommands, stop_afterwards
 
 pytestmark = pytest.mark.timeout(900)
 LINES = (
@@ -32,7 +32,7 @@ STARTING = ("workers.tasks.orchestrate.advance", "workers.tasks.execute.sync")
 
 
 @pytest.fixture
-def stock(tmp_path) -> Iterator[Stock]:
+def stock(tmp_path) -> Iterator[DjangoCommands]:
     """A copy of the files that Git knows, and an empty environment."""
     require("docker")
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
@@ -42,16 +42,16 @@ def stock(tmp_path) -> Iterator[Stock]:
             shutil.copy(ROOT / name, tmp_path / "checkout" / name)
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
     # Another program may have port 8000. An empty DMS_P2P is the default.
-    settings = {"DMS_PORT": str(free_port()), "DMS_P2P": ""}
+    settings = {"DMS_PORT": str(find_free_port()), "DMS_P2P": ""}
     python = str(tmp_path / "venv" / "bin" / "python")
-    with ending(Stock(tmp_path / "home", settings, python, tmp_path / "checkout")) as made:
+    with stop_afterwards(DjangoCommands(tmp_path / "home", settings, python, tmp_path / "checkout")) as made:
         yield made
 
 
-def set_up(stock: Stock) -> None:
+def set_up(stock: DjangoCommands) -> None:
     installing = stock.start(INSTALL)
     assert installing.wait() == 0, stock.output(installing)
-    terminal = Pseudo(["sh", "-c", f"cd {stock.checkout} && {SET_UP}"], stock.environment)
+    terminal = TerminalProcess(["sh", "-c", f"cd {stock.checkout} && {SET_UP}"], stock.environment)
     terminal.until("The site is complete")
     answers = (("Username", "admin"), ("Email", ""), ("Password:", PASSWORD), ("(again):", PASSWORD))
     for question, answer in answers:
@@ -85,8 +85,8 @@ def run_example(page: Page, state: str, worker: subprocess.Popen[bytes]) -> None
 
 
 def use_terminal(window: Visitor) -> None:
-    service = deploy(window.site, ensemble("sleep 600"))
-    reached(window.site, service, "Running")
+    service = deploy(window.site, make_ensemble("sleep 600"))
+    wait_for_status(window.site, service, "Running")
     page = window.open(f"/deployments/{service}/terminal/here.one/")
     expect(page.locator("#terminal-state")).to_have_text("connected")
     page.keyboard.type("echo answer-$((6*7))\n")
@@ -100,11 +100,11 @@ def test_readme_contains_the_tested_commands() -> None:
     assert [line for line in LINES if line not in text] == []
 
 
-def test_four_stock_commands_run_the_example_in_dashboard_and_admin(stock: Stock) -> None:
+def test_four_stock_commands_run_the_example_in_dashboard_and_admin(stock: DjangoCommands) -> None:
     set_up(stock)
     stock.says(stock.start(WEB), "startup complete")
     wait_for(lambda: stock.site.document["url"], what="the address")
-    with chromium() as browser, visitor(browser, stock.site) as window:
+    with run_chromium() as browser, open_window(browser, stock.site) as window:
         page = window.open("/")
         page.get_by_label("Name", exact=True).fill("admin")
         page.get_by_label("Password", exact=True).fill(PASSWORD)
@@ -114,7 +114,7 @@ def test_four_stock_commands_run_the_example_in_dashboard_and_admin(stock: Stock
 
         worker = stock.start(WORKER)
         # Flower is a tool of the tests, so it comes from their environment.
-        flower = f"http://127.0.0.1:{free_port()}"
+        flower = f"http://127.0.0.1:{find_free_port()}"
         stock.settings["FLOWER_UNAUTHENTICATED_API"] = "true"
         options = f"--address=127.0.0.1 --port={flower.rpartition(':')[2]}"
         stock.start(f"{sys.executable} -m celery -A dmsweb flower {options}")

@@ -19,17 +19,23 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.test_exec import audited, inside, piped, pseudo, run
+from tests.e2e.test_exec import (
+    is_process_running,
+    list_audit_entries,
+    run_exec,
+    run_exec_with_pipes,
+    start_exec_on_terminal,
+)
 from tests.e2e.working import (
-    allocation,
     deploy,
-    ensemble,
-    info,
-    kill,
+    get_deployment_info,
+    get_only_allocation,
+    kill_process,
+    make_ensemble,
     onboard_when_free,
-    reached,
-    replaced,
     shut_down,
+    wait_for_replacement,
+    wait_for_status,
 )
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -66,8 +72,8 @@ def sites() -> Iterator[tuple[Site, Site]]:
 def ticking(request: pytest.FixtureRequest, sites: tuple[Site, Site]) -> Iterator[str]:
     """A service that writes for ever, on the other site."""
     asking, _ = sites
-    deployment = deploy(asking, ensemble(TICKS, executor=request.param), Name=f"ticking-{request.param}")
-    reached(asking, deployment, "Running")
+    deployment = deploy(asking, make_ensemble(TICKS, executor=request.param), Name=f"ticking-{request.param}")
+    wait_for_status(asking, deployment, "Running")
     yield deployment
     shut_down(asking, deployment)
 
@@ -109,9 +115,9 @@ def test_followed_log_survives_a_kill_of_the_providers_web_process(
                 written = re.findall(r"^(20\S+Z) tick \d+$", path.read_text(), re.M)[-1]
                 lags.append((datetime.now(UTC) - datetime.fromisoformat(written)).total_seconds())
             assert sorted(lags)[len(lags) // 2] < 1.0, lags
-            pid = kill(providing, "web")
+            pid = kill_process(providing, "web")
             last = numbers(path.read_text())[-1]
-            replaced(providing, "web", pid)
+            wait_for_replacement(providing, "web", pid)
             wait_for(
                 lambda: numbers(path.read_text())[-1] > last + 50, timeout_s=60, what="more after the kill"
             )
@@ -127,7 +133,7 @@ def test_followed_log_survives_a_kill_of_the_providers_web_process(
 
 def test_all_log_options_work_for_remote_work(sites: tuple[Site, Site], ticking: str) -> None:
     asking, providing = sites
-    row = allocation(asking, ticking)["id"]
+    row = get_only_allocation(asking, ticking)["id"]
     wait_for(lambda: numbers(log(asking, row))[-1:] > [20], what="some lines")
     # What is written while it is read comes along.
     assert 10 <= len(log(asking, row, tail=10).splitlines()) < 20 < len(log(asking, row).splitlines())
@@ -146,24 +152,24 @@ def test_all_log_options_work_for_remote_work(sites: tuple[Site, Site], ticking:
 def test_remote_exec_supports_pipes_exit_codes_and_terminals(sites: tuple[Site, Site], ticking: str) -> None:
     asking, providing = sites
     blob = os.urandom(2 << 20)
-    done = piped(asking, ticking, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
+    done = run_exec_with_pipes(asking, ticking, "--", "sh", "-c", "cat; echo err >&2; exit 7", data=blob)
     assert (done.returncode, done.stderr) == (7, b"err\n")
     assert hashlib.sha256(done.stdout).digest() == hashlib.sha256(blob).digest()
-    assert run(asking, ticking, "--", "no-such-program").returncode == 127
-    shell = pseudo(asking, ticking, "--", "sh", rows=30, columns=90)
+    assert run_exec(asking, ticking, "--", "no-such-program").returncode == 127
+    shell = start_exec_on_terminal(asking, ticking, "--", "sh", rows=30, columns=90)
     shell.type("stty size\r")
     shell.until("30 90")
     shell.resize(40, 100)
     shell.type("until stty size | grep '40 100'; do sleep 0.1; done; echo resi''zed\r")
     shell.until("resized")
     shell.type("sleep 777\r")
-    kind = info(asking, ticking)["Allocations"][0]["executor"]
-    wait_for(lambda: inside(f"in-{kind}", ticking, "sleep 777"), what="the sleeper")
+    kind = get_deployment_info(asking, ticking)["Allocations"][0]["executor"]
+    wait_for(lambda: is_process_running(f"in-{kind}", ticking, "sleep 777"), what="the sleeper")
     shell.type("\x03")
     shell.type("exit 5\r")
     assert shell.ended() == 5
     for site in sites:
-        codes = [entry["request"].get("ExitCode") for entry in audited(site, "allowed")]
+        codes = [entry["request"].get("ExitCode") for entry in list_audit_entries(site, "allowed")]
         assert {7, 127, 5} <= set(codes), codes
 
 
@@ -189,22 +195,22 @@ def test_remote_work_reports_usage_restarts_and_stops(sites: tuple[Site, Site], 
 
     wait_for(used, what="usage of the other site")
     asking.cli("restart", ticking)
-    wait_for(lambda: allocation(asking, ticking)["attempt"] == 2, what="another attempt")
-    wait_for(lambda: allocation(asking, ticking)["status"] == "running", what="that it runs again")
-    row = allocation(asking, ticking)["id"]
+    wait_for(lambda: get_only_allocation(asking, ticking)["attempt"] == 2, what="another attempt")
+    wait_for(lambda: get_only_allocation(asking, ticking)["status"] == "running", what="that it runs again")
+    row = get_only_allocation(asking, ticking)["id"]
     assert numbers(log(asking, row, attempt="previous"))[0] == 1
 
 
 def test_the_log_of_a_task_stays_when_its_provider_is_gone(sites: tuple[Site, Site]) -> None:
     asking, providing = sites
-    task = deploy(asking, ensemble("echo out; echo err >&2; exit 0", kind="task", executor="process"))
-    reached(asking, task, "Completed")
-    row = allocation(asking, task)
+    task = deploy(asking, make_ensemble("echo out; echo err >&2; exit 0", kind="task", executor="process"))
+    wait_for_status(asking, task, "Completed")
+    row = get_only_allocation(asking, task)
     assert row["exit_code"] == 0
     kept = asking.home / "work" / "deployments" / task
     wait_for(lambda: list(kept.glob("*/attempt-1/.whole")), what="the kept log")
-    gone = deploy(asking, ensemble("sleep 300", executor="process"))
-    reached(asking, gone, "Running")
+    gone = deploy(asking, make_ensemble("sleep 300", executor="process"))
+    wait_for_status(asking, gone, "Running")
     providing.cli("down")
     try:
         assert log(asking, row["id"]) == "out\nerr\n"
@@ -212,10 +218,10 @@ def test_the_log_of_a_task_stays_when_its_provider_is_gone(sites: tuple[Site, Si
         done = asking.cli("logs", gone, check=False)
         assert "no connection" in done.stderr + done.stdout
         assert done.returncode == 1
-        assert run(asking, gone, "--", "true").returncode == 125
+        assert run_exec(asking, gone, "--", "true").returncode == 125
         asking.cli("restart", gone)  # a wish, which waits for the provider
         assert time.monotonic() - begun < OPEN_S
     finally:
         providing.up()
-    wait_for(lambda: allocation(asking, gone)["attempt"] == 2, what="the restart", timeout_s=OPEN_S)
+    wait_for(lambda: get_only_allocation(asking, gone)["attempt"] == 2, what="the restart", timeout_s=OPEN_S)
     shut_down(asking, gone)

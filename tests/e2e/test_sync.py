@@ -9,9 +9,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.test_other_systems import on_macos
+from tests.e2e.test_other_systems import run_as_on_macos
 from tests.e2e.test_ssh import STAYS, Computer
-from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
+from tests.e2e.working import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.services import wait_for
 
 MIB = 1 << 20
@@ -72,7 +72,7 @@ def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
 
 def test_sync_works_on_macos_with_only_the_command_line(site, folder, tmp_path):
     for words in (("scans", "of-mac:/in/here"), ("of-mac:/in/here", "./back")):
-        done = on_macos(tmp_path, "volume", "sync", *words, site=site)
+        done = run_as_on_macos(tmp_path, "volume", "sync", *words, site=site)
         assert done.returncode == 0, done.stderr
     assert differences(folder, tmp_path / "back") == ""
 
@@ -159,8 +159,8 @@ def test_download_does_not_count_as_first_run_and_uses_the_volume_owner(site):
 
 def test_parallel_syncs_and_an_older_sftp_session_stay_within_the_smallest_limit(site, tmp_path):
     def start_writer(name, disk):
-        key = deploy(site, ensemble(STAYS, disk=disk, volumes=["both:/w"]), Name=name)
-        reached(site, key, "Running")
+        key = deploy(site, make_ensemble(STAYS, disk=disk, volumes=["both:/w"]), Name=name)
+        wait_for_status(site, key, "Running")
         return key
 
     small = start_writer("small", "16MiB")
@@ -203,7 +203,7 @@ def test_a_workspace_keeps_its_home_and_what_is_installed_over_a_stop(site, tmp_
     computer.run("ssh", "work.dms", 'echo "$A $B" >note; echo installed >/bin/tool')
     site.cli("stop", "work", "--wait")
     site.cli("start", "work")
-    reached(site, key, "Running")
+    wait_for_status(site, key, "Running")
     assert computer.says("ssh", "work.dms", "cat /root/note /bin/tool") == "1 two words\ninstalled"
 
 

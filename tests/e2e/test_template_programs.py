@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, chromium, shown_deployment
-from tests.e2e.working import onboard_when_free, reached, shut_down
+from tests.e2e.browser import Visitor, run_chromium, wait_for_deployment_page
+from tests.e2e.working import onboard_when_free, shut_down, wait_for_status
 from tests.support.apps.editors import CODE_SERVER
 from tests.support.apps.models import OLLAMA, OPEN_WEBUI
 from tests.support.apps.science import PYTORCH
-from tests.support.apps.uses import QUESTION, Chat, Editor, unless_in_rotation
+from tests.support.apps.uses import QUESTION, Chat, Editor, mark_unless_in_rotation
 from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(1800)
@@ -43,7 +43,9 @@ with open("/results/fit.txt", "w") as file:
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """A browser that finds only this machine. The pages of the programs name their makers' servers."""
-    with chromium("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE *localhost, EXCLUDE 127.0.0.1") as running:
+    with run_chromium(
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE *localhost, EXCLUDE 127.0.0.1"
+    ) as running:
         yield running
 
 
@@ -61,7 +63,7 @@ def deployed(window: Visitor, template: str, fields: dict[str, str], folder: Pat
         page.locator("#folder-input").set_input_files(folder)
         expect(page.locator("#field-folder")).to_have_value(re.compile("[0-9a-f]{64}"))
     page.get_by_role("button", name="Deploy", exact=True).click()
-    return shown_deployment(page)
+    return wait_for_deployment_page(page)
 
 
 def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> Page:
@@ -77,10 +79,10 @@ def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> 
     return tab
 
 
-@unless_in_rotation(Editor, pytest.mark.soak)
+@mark_unless_in_rotation(Editor, pytest.mark.soak)
 def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor) -> None:
     made = deployed(window, "VS Code", {"Image": CODE_SERVER.build()})
-    reached(site, made, "Running")
+    wait_for_status(site, made, "Running")
     tab = opened(window, made, "main", ".monaco-workbench")
     tab.get_by_role("button", name="Yes, I trust the authors").click()
     tab.keyboard.press("Control+Backquote")
@@ -92,7 +94,7 @@ def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor) -> N
     expect(notes).to_be_visible(timeout=PATIENCE_MS)
     shut_down(site, made)
     site.cli("start", made)
-    reached(site, made, "Running")
+    wait_for_status(site, made, "Running")
     tab = opened(window, made, "main", ".monaco-workbench")
     notes = tab.get_by_role("treeitem", name="notes.txt")
     notes.dblclick(timeout=PATIENCE_MS)
@@ -108,16 +110,16 @@ def test_training_resumes_from_its_checkpoint(site: Site, window: Visitor, tmp_p
     made = deployed(
         window, "PyTorch training", SMALL | {"Image": PYTORCH.build(), "Volumes": "state:/state"}, code
     )
-    reached(site, made, "Completed")
+    wait_for_status(site, made, "Completed")
     site.cli("cp", f"{made}:/results/fit.txt", str(tmp_path))
     assert (tmp_path / "fit.txt").read_text() == "3.00 1.00 False\n"
     site.cli("start", made)
-    reached(site, made, "Completed")
+    wait_for_status(site, made, "Completed")
     site.cli("cp", f"{made}:/results/fit.txt", str(tmp_path))
     assert (tmp_path / "fit.txt").read_text() == "3.00 1.00 True\n"
 
 
-@unless_in_rotation(Chat, pytest.mark.soak)
+@mark_unless_in_rotation(Chat, pytest.mark.soak)
 def test_the_chat_page_talks_to_ollama(site: Site, window: Visitor) -> None:
     onboard_when_free(site, "--cpu", "1.5")
     fields = {"Name": Chat.template, "Cores": "0.5", "Memory in GiB": "1", "Disk in GiB": "1"}

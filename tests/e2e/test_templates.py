@@ -12,10 +12,10 @@ import pytest
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import FOLDER, render_template
-from tests.e2e.working import info, leave_nothing, onboard_when_free
+from tests.e2e.working import get_deployment_info, onboard_when_free, remove_all_work
 from tests.support.apps.image import Image
 from tests.support.apps.uses import PASSWORD, USES, USES_PER_RELEASE, Use
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.programs import PATIENCE_S
 from tests.support.require import require
 from tests.support.rotation import rotate
@@ -49,7 +49,7 @@ def use(request: pytest.FixtureRequest, site: Site) -> Iterator[Use]:
     yield request.param(site)
     # pytest shows this if the test has failed.
     print(site.cli("logs", request.param.template, "--tail", "60", check=False))
-    leave_nothing(site)
+    remove_all_work(site)
 
 
 def done(site: Site, *words: str) -> None:
@@ -84,7 +84,7 @@ def next_release(image: Image) -> Image:
 def containers_of(use: Use, deployment: str) -> list[str]:
     """Return the containers with the images of the first day. The site's own helpers outlive an update."""
     names = {image.build() for image in use.images.values()}
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         listed = engine.api.containers(all=True, filters={"label": f"dms.deployment={deployment}"})
     return [container["Id"] for container in listed if container["Image"] in names]
 
@@ -93,12 +93,12 @@ def crash(site: Site, deployment: str, allocation: str) -> None:
     """Kill an allocation's container, and wait until it has started again and all are healthy."""
 
     def attempt_if_healthy() -> int:
-        rows = {row["id"]: row for row in info(site, deployment)["Allocations"]}
+        rows = {row["id"]: row for row in get_deployment_info(site, deployment)["Allocations"]}
         healthy = all((row["status"], row["health"]) == ("running", "healthy") for row in rows.values())
         return rows[allocation]["attempt"] if healthy else 0
 
     before = wait_for(attempt_if_healthy, timeout_s=PATIENCE_S, what="its health", every_s=1)
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         (container,) = engine.containers.list(filters={"label": f"dms.allocation={allocation}"})
         container.kill()
     wait_for(lambda: attempt_if_healthy() > before, timeout_s=PATIENCE_S, what="the restart", every_s=2)
@@ -112,7 +112,7 @@ def test_service_keeps_its_data_over_crash_stop_update_and_restore(
     use.write()
     use.check()
 
-    for allocation in info(site, deployment)["Allocations"]:
+    for allocation in get_deployment_info(site, deployment)["Allocations"]:
         crash(site, deployment, allocation["id"])
     use.check()
 

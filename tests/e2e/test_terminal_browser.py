@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, open_tab, visitor
-from tests.e2e.working import deploy, ensemble, reached, shut_down
+from tests.e2e.browser import Visitor, open_tab, open_window
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.site import Site
 
 SIZE = "window.dmsTerminal.size()"
@@ -18,8 +18,8 @@ TEXT = "window.dmsTerminal.text()"
 @pytest.fixture(scope="module")
 def deployment(site: Site, cookies: str) -> Iterator[str]:
     """A sandboxed service that waits."""
-    made = deploy(site, ensemble("while :; do sleep 0.2; done", executor="process"), Name="waits")
-    reached(site, made, "Running")
+    made = deploy(site, make_ensemble("while :; do sleep 0.2; done", executor="process"), Name="waits")
+    wait_for_status(site, made, "Running")
     yield made
     shut_down(site, made)
 
@@ -102,7 +102,7 @@ def test_output_flood_is_throttled_and_can_be_interrupted(window: Visitor, deplo
 def test_terminal_page_is_accessible_and_fits_a_phone(
     site: Site, browser: Browser, cookies: str, deployment: str, theme: str
 ) -> None:
-    with visitor(browser, site, state=cookies, width=390, theme=theme) as window:
+    with open_window(browser, site, state=cookies, width=390, theme=theme) as window:
         page = connected(window, deployment)
         page.keyboard.type("echo beg''un; sleep 100\n")
         shows(page, "begun")

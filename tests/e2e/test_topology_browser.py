@@ -17,7 +17,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from dmsweb.home import Home
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.p2p.control import SOCKET, encode_control_message
@@ -27,10 +27,10 @@ MAKE = """
 import json, sys
 from django.utils import timezone
 from node.models import NetworkHost
-from tests.unit.node.host_seen import seen_of, sites_make
+from tests.unit.node.host_seen import create_known_sites, make_fake_host
 later = timezone.now() + timezone.timedelta(hours=1)
 NetworkHost.objects.update_or_create(pk=1, defaults={"state": "up", "beat_at": later})
-sys.stdout.write("SEEN" + json.dumps(seen_of(sites_make(300)).answers))
+sys.stdout.write("SEEN" + json.dumps(make_fake_host(create_known_sites(300)).answers))
 """
 CY = "document.getElementById('topology')._cyreg.cy"
 WHERE = "[node.id(), Math.round(node.renderedPosition('x')), Math.round(node.renderedPosition('y'))]"
@@ -101,8 +101,8 @@ def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
             running_site({"DMS_P2P": "off", "DMS_PEER_HELLO_S": "3600", "DMS_P2P_GOSSIP_HELLO_S": "3600"})
         )
         answers = stack.enter_context(seen_by_a_host(site))
-        browser = stack.enter_context(chromium())
-        window = stack.enter_context(visitor(browser, site))
+        browser = stack.enter_context(run_chromium())
+        window = stack.enter_context(open_window(browser, site))
         state = log_in(window)
         page = window.open("/peers/topology/")
         drawn(page, 301)
@@ -129,7 +129,7 @@ def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
         here = page.url.removeprefix(site.url)
         for width in (1440, 390):
             for theme in ("light", "dark"):
-                with visitor(browser, site, width=width, theme=theme, state=state) as other:
+                with open_window(browser, site, width=width, theme=theme, state=state) as other:
                     for path, name in (
                         ("/", "overview"),
                         ("/peers/", "peers"),

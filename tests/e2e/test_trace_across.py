@@ -12,14 +12,14 @@ import redis
 from tests.e2e.working import (
     PATIENCE_S,
     deploy,
-    ensemble,
-    leave_nothing,
+    make_ensemble,
     onboard_when_free,
-    reached,
+    pause_process,
+    remove_all_work,
     shut_down,
-    still,
+    wait_for_status,
 )
-from tests.support.collector import Collector, Span, collector
+from tests.support.collector import Collector, Span, run_collector
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -69,10 +69,10 @@ class Pair:
 @pytest.fixture(scope="module")
 def pair(docker_client) -> Iterator[Pair]:
     with ExitStack() as stack:
-        apm = stack.enter_context(collector())
+        apm = stack.enter_context(run_collector())
         sites = [stack.enter_context(running_site(SETTINGS)) for _ in range(2)]
         for site in sites:
-            stack.callback(leave_nothing, site)
+            stack.callback(remove_all_work, site)
             site.cli("logger", "--otlp", f"{apm.url}/v1/traces", "--interval", "1")
             wait_for(
                 lambda site=site: site.json("peers", "self")["Network"]["state"] == "up",
@@ -87,8 +87,8 @@ def pair(docker_client) -> Iterator[Pair]:
 @pytest.mark.parametrize("transport", ["https", "libp2p"])
 def test_one_trace_has_the_work_of_both_sites_and_no_periodic_reports(pair: Pair, transport: str) -> None:
     pair.talk_by(transport)
-    key = deploy(pair.orchestrator, ensemble("sleep 600"))
-    reached(pair.orchestrator, key, "Running")
+    key = deploy(pair.orchestrator, make_ensemble("sleep 600"))
+    wait_for_status(pair.orchestrator, key, "Running")
     spans = pair.whole(key, "Running")
     by_key = {span.key: span for span in spans}
     assert [span.name for span in spans if not span.parent] == ["/dms/node/deployment/new"]
@@ -117,14 +117,14 @@ def test_one_trace_has_the_work_of_both_sites_and_no_periodic_reports(pair: Pair
 def test_a_sweep_continues_the_trace_of_a_lost_wake_up(pair: Pair) -> None:
     site = pair.orchestrator
     broker = redis.Redis(unix_socket_path=str(site.home / "run" / "redis.sock"))
-    with broker, still(site, "worker"), still(site, "network"):
+    with broker, pause_process(site, "worker"), pause_process(site, "network"):
         wait_for(
             lambda: not any(one["cmd"] == "brpop" and "b" in one["flags"] for one in broker.client_list()),
             what="the end of the workers' wait for tasks",
         )
-        key = deploy(site, ensemble("true", kind="task"))
+        key = deploy(site, make_ensemble("true", kind="task"))
         assert broker.delete("orchestrator") == 1
-    reached(site, key, "Completed")
+    wait_for_status(site, key, "Completed")
     spans = pair.whole(key, "Completed")
     root = next(span for span in spans if not span.parent)
     assert "deployment_advance" in {span.name for span in spans if span.parent == root.key}

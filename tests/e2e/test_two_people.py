@@ -18,10 +18,10 @@ from playwright.sync_api import Browser, expect
 from websockets.sync.client import connect
 from websockets.typing import Origin
 
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.conftest import QUICK
-from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
-from tests.support.engine import client
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.conftest import QUICK_TIMERS
+from tests.e2e.working import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -52,17 +52,17 @@ class Two:
 
 @pytest.fixture(scope="module")
 def two() -> Iterator[Two]:
-    client().close()
-    with running_site(QUICK | SMALL) as site:
+    connect_to_engine().close()
+    with running_site(QUICK_TIMERS | SMALL) as site:
         onboard_when_free(site)
         site.cli("user", "add", "bob", "--role", "deployer")
-        own = deploy(site, ensemble(SERVES.format("admin")), Name="reports")
+        own = deploy(site, make_ensemble(SERVES.format("admin")), Name="reports")
         made = Two(site, site.json("user", "token", "bob")["token"], own, "")
-        text = json.dumps(ensemble(SERVES.format("bob")))
+        text = json.dumps(make_ensemble(SERVES.format("bob")))
         made.other = made.ask(made.bob, "new", Ensemble=text, Name="reports")["EnsembleID"]
         try:
             for key in (own, made.other):
-                reached(site, key, "Running")
+                wait_for_status(site, key, "Running")
             yield made
         finally:
             shut_down(site, own, made.other)
@@ -94,7 +94,7 @@ def test_recipient_leaves_a_share_by_command_and_by_button(two: Two, browser: Br
     left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
     assert "admin/reports is no longer shared with you" in left.stdout
     two.ask(two.bob, "share", ID="reports", With="admin", Level="see")
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         log_in(window)
         page = window.open("/deployments/bob/reports/")
         page.get_by_label("More actions").click()

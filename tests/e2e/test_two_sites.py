@@ -16,7 +16,7 @@ import pytest
 from playwright.sync_api import expect
 
 from capabilities.token.rules.tokens import Token, TokenList, issue_token
-from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
 from tests.support.envelopes import Signer
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -281,11 +281,15 @@ def test_revocation_by_an_organisation_reaches_a_site_that_was_down(sites):
 def test_sites_are_joined_and_separated_in_the_browser(sites):
     """An invitation made on A's page is used on B's, shown on both, and ended on A's."""
     a, b, _ = sites
-    with chromium() as browser, visitor(browser, a) as at_a, visitor(browser, b, width=390) as at_b:
+    with (
+        run_chromium() as browser,
+        open_window(browser, a) as at_a,
+        open_window(browser, b, width=390) as at_b,
+    ):
         for window in (at_a, at_b):
             log_in(window)
         page = at_a.open("/peers/")
-        unfold(page, "Invite a site")
+        unfold_form(page, "Invite a site")
         page.get_by_label("Name of the other site").fill("the lab of B")
         page.get_by_role("radio", name="Off").check()  # this test has no namespace for an endpoint
         page.get_by_role("button", name="Create a link").click()
@@ -293,7 +297,7 @@ def test_sites_are_joined_and_separated_in_the_browser(sites):
         clean(at_a)
 
         page = at_b.open("/peers/")
-        unfold(page, "Join a site")
+        unfold_form(page, "Join a site")
         page.get_by_label("Invitation link").fill(altered(link, want=["/dms/node"]))
         page.get_by_role("button", name="Show the invitation").click()
         expect(page.get_by_role("alert")).to_contain_text("altered")

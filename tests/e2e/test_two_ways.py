@@ -34,7 +34,7 @@ def sites() -> Iterator[tuple[Site, Site]]:
 @contextmanager
 def silent(site: Site, name: str) -> Iterator[None]:
     """Let one of the site's processes do nothing for a while: it accepts, and never answers."""
-    with working.still(site, name):
+    with working.pause_process(site, name):
         yield
 
 

@@ -25,10 +25,10 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
 from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.sockets.watch import ACCESS_ENDED
-from tests.e2e.conftest import QUICK
-from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
-from tests.support.engine import client
-from tests.support.services import free_port, wait_for
+from tests.e2e.conftest import QUICK_TIMERS
+from tests.e2e.working import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import ROOT, Site, running_site
 
 LEASE_S = 3
@@ -96,7 +96,7 @@ def post(browser: httpx.Client, address: str, **fields: str) -> httpx.Response:
 @contextmanager
 def further_web(site: Site) -> Iterator[Web]:
     """Run plain uvicorn on the site's home."""
-    port = free_port()
+    port = find_free_port()
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
     environment["DMS_PORT"] = str(site.document["port"])  # it is in the names of the cookies
     command = [
@@ -129,8 +129,8 @@ def process_of(site: Site, name: str) -> int:
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    client().close()
-    with running_site(QUICK | SMALL) as running:
+    connect_to_engine().close()
+    with running_site(QUICK_TIMERS | SMALL) as running:
         onboard_when_free(running)
         yield running
 
@@ -149,9 +149,9 @@ def second(site: Site) -> Iterator[Web]:
 @pytest.fixture(scope="module")
 def key(site: Site) -> Iterator[str]:
     """A running service of the administrator."""
-    made = deploy(site, ensemble(SERVES), Name="service")
+    made = deploy(site, make_ensemble(SERVES), Name="service")
     try:
-        reached(site, made, "Running")
+        wait_for_status(site, made, "Running")
         yield made
     finally:
         shut_down(site, made)
@@ -255,8 +255,10 @@ def test_service_tickets_are_valid_on_the_other_process(
 
 def test_live_pages_on_both_processes_get_an_update_once(site: Site, first: Web, second: Web) -> None:
     # Nothing else may change it meanwhile. A running one changes when it counts as up, and when a terminal has closed.
-    key = deploy(site, ensemble("true") | {"exclude_peers": [site.read("/nodes/")["items"][0]["peer_id"]]})
-    reached(site, key, "Failed")
+    key = deploy(
+        site, make_ensemble("true") | {"exclude_peers": [site.read("/nodes/")["items"][0]["peer_id"]]}
+    )
+    wait_for_status(site, key, "Failed")
     group = f"deployment.{key}"
     site.cli("user", "add", "erin", "--role", "viewer")
     with first.socket("/ws/live/") as one, second.socket("/ws/live/") as other:

@@ -20,7 +20,7 @@ import yaml
 
 from tests.e2e.working import onboard_when_free
 from tests.support import shop_images
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.examples import is_soak
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
@@ -44,8 +44,8 @@ HEALTH = ["CMD", "wget", "-qO-", "http://127.0.0.1:8000/health"]
 @pytest.fixture(scope="module")
 def images() -> Iterator[None]:
     """Flask with psycopg, and PostgreSQL, both from this machine's own files."""
-    with closing(client()) as engine:
-        shop_images.give(engine)
+    with closing(connect_to_engine()) as engine:
+        shop_images.build_shop_images(engine)
         yield
         for image in (BASE, DATABASE):
             engine.images.remove(image, force=True)
@@ -131,7 +131,7 @@ def ordering(address: str) -> Iterator[list[Future[str]]]:
 def running(key: str) -> dict[str, list[str]]:
     """Return the ids of a deployment's running containers, by service."""
     found: dict[str, list[str]] = {}
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         for one in engine.api.containers(
             filters={"label": [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]}
         ):

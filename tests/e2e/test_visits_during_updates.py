@@ -13,12 +13,20 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.test_forward import forwarded
+from tests.e2e.test_forward import forward_port
 from tests.e2e.test_open_elsewhere import sites as sites
-from tests.e2e.working import call, deploy, ensemble, info, onboard_when_free, reached, shut_down
+from tests.e2e.working import (
+    call,
+    deploy,
+    get_deployment_info,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.services import wait_for
 from tests.support.site import Site
-from tests.support.web_service import PORT, web_image
+from tests.support.web_service import PORT, build_web_image
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("visits_during_updates")]
 PAUSE_S = 0.04  # two clients make up to 50 requests a second
@@ -27,12 +35,12 @@ PAUSE_S = 0.04  # two clients make up to 50 requests a second
 @pytest.fixture(scope="module")
 def image() -> Iterator[str]:
     # Its tests may run in two processes, and each removes its image.
-    with web_image(tag=f"dms-test/visited:{os.getpid()}") as tag:
+    with build_web_image(tag=f"dms-test/visited:{os.getpid()}") as tag:
         yield tag
 
 
 def version(image: str, number: int, **more: Any) -> dict[str, Any]:
-    tree = ensemble("", image=image, **more)
+    tree = make_ensemble("", image=image, **more)
     one = tree["allocations"]["one"]
     one["execution"] = {"type": "docker", "image": image, "environment": [f"VERSION={number}"]}
     one["resources"] |= {"cpu": {"cores": 0.15, "limit": "offer"}, "ram": {"size": "128MiB"}}
@@ -70,7 +78,9 @@ class Visited:
             return "" if latest == "rolling" else str(latest)
 
         ended = wait_for(state, timeout_s=240, what="the end of the update", every_s=0.5)
-        assert ended == "done", "\n".join(event["text"] for event in info(self.site, self.key)["Events"])
+        assert ended == "done", "\n".join(
+            event["text"] for event in get_deployment_info(self.site, self.key)["Events"]
+        )
 
     def apply(self, tree: dict[str, Any]) -> None:
         self.change("update", EnsembleID=self.key, Ensemble=json.dumps(tree))
@@ -102,19 +112,19 @@ def changed_under_load(site: Site, image: str) -> Iterator[Visited]:
     """Take a service through each kind of change, and give it for more."""
     key = deploy(site, version(image, 1), Name="visited")
     try:
-        reached(site, key, "Running")
+        wait_for_status(site, key, "Running")
         web = Visited(site, key)
         wait_for(
             lambda: web.client().get("/").status_code == 200, timeout_s=60, what="an answer", every_s=0.5
         )
-        with web.loaded(), forwarded(site, "visited", "one", f"0:{PORT}") as (port, _):
+        with web.loaded(), forward_port(site, "visited", "one", f"0:{PORT}") as (port, _):
             web.apply(version(image, 2))
             assert web.answering() == ["2"]
             web.apply(version(image, 3, update={"order": "stop-first"}))
-            before = info(site, key)["Allocations"][0]["execution_id"]
+            before = get_deployment_info(site, key)["Allocations"][0]["execution_id"]
             web.change("update/scale", ID=key, Replicas={"one": 3})
             assert web.answering() == ["3"] * 3
-            assert before in [row["execution_id"] for row in info(site, key)["Allocations"]]
+            assert before in [row["execution_id"] for row in get_deployment_info(site, key)["Allocations"]]
             web.apply(version(image, 4, replicas=3))
             site.cli("scale", "visited", "one=1", "--wait")
             assert web.answering() == ["4"]
@@ -137,5 +147,5 @@ def test_no_request_fails_on_another_site_or_on_both(sites: tuple[Site, Site], i
             assert len({http.post("/", content=b"row").json()["client"][1] for _ in range(20)}) < 10
         onboard_when_free(asking)
         web.change("update/scale", ID=web.key, Replicas={"one": 2}, Spread=True)
-        assert len({row["node"] for row in info(asking, web.key)["Allocations"]}) == 2
+        assert len({row["node"] for row in get_deployment_info(asking, web.key)["Allocations"]}) == 2
         assert web.answering() == ["4", "4"]

@@ -16,13 +16,13 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import log_in, visitor
-from tests.e2e.test_exec import pseudo
-from tests.e2e.working import containers, reached
+from tests.e2e.browser import log_in, open_window
+from tests.e2e.test_exec import start_exec_on_terminal
+from tests.e2e.working import list_containers, wait_for_status
 from tests.support import guest
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
 
@@ -41,24 +41,24 @@ def test_vm_example_boots_serves_and_shuts_down_by_power_button(
     site: Site, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require("qemu")
-    guest.bootable(guest.make(tmp_path))
-    monkeypatch.setenv("SSH_KEY", guest.new_key(tmp_path))
-    ssh, page = free_port(), free_port()
+    guest.write_bootable_disk(guest.write_guest_files(tmp_path))
+    monkeypatch.setenv("SSH_KEY", guest.create_ssh_key(tmp_path))
+    ssh, page = find_free_port(), find_free_port()
     before = site.ask("/dms/node/resources/allocated")
-    file = str(guest.example(tmp_path, ssh, page))
+    file = str(guest.write_example(tmp_path, ssh, page))
     answer = site.json("deploy", "-f", file, "--wait", "--name", "guest", timeout_s=240)
     assert answer["status"] == "Running", answer
     deployment = str(answer["id"])
 
     def booted() -> str:
-        return guest.inside(tmp_path, "127.0.0.1", ssh, "cat /proc/sys/kernel/random/boot_id")
+        return guest.run_in_guest(tmp_path, "127.0.0.1", ssh, "cat /proc/sys/kernel/random/boot_id")
 
-    assert guest.read_by_client(site, "guest") == "hello from the guest\n"
+    assert guest.read_client_output(site, "guest") == "hello from the guest\n"
     address = f"http://127.0.0.1:{page}/"
     assert httpx.get(address, trust_env=False, timeout=30).text == "hello from the guest\n"
     began = booted()
 
-    emulators = containers(deployment)
+    emulators = list_containers(deployment)
     for process in site.processes:  # the supervisor is the first, and takes the others along
         try:
             os.kill(int(process["pid"]), signal.SIGKILL)
@@ -66,18 +66,18 @@ def test_vm_example_boots_serves_and_shuts_down_by_power_button(
             continue
     assert booted() == began
     site.up()
-    reached(site, deployment, "Running")
-    assert containers(deployment) == emulators
+    wait_for_status(site, deployment, "Running")
+    assert list_containers(deployment) == emulators
     assert booted() == began
 
     assert site.cli("exec", "-T", "guest", "server", "--", "uname").stdout == "Linux\n"
-    with closing(pseudo(site, "guest", "server")) as terminal:
+    with closing(start_exec_on_terminal(site, "guest", "server")) as terminal:
         terminal.until("Ctrl-] to leave")
         terminal.type("echo $((40 + 2)) is the ans''wer\r")
         terminal.until("42 is the answer")
         terminal.type("\x1d")
         assert terminal.ended() == 0
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         log_in(window)
         shown = window.open(f"/deployments/{deployment}/terminal/node1.server/")
         expect(shown.locator("#terminal-state")).to_have_text("connected")
@@ -113,9 +113,9 @@ def test_vm_is_started_and_stopped_without_an_ensemble(site: Site, tmp_path: Pat
     assert row["status"] == "running"
     assert "own" in site.cli("vm", "list").stdout
     assert "own shuts down" in site.cli("vm", "stop", "own").stdout
-    engine = client()
-    for container in containers(row["deployment_id"]):
+    engine = connect_to_engine()
+    for container in list_containers(row["deployment_id"]):
         engine.containers.get(container).kill()  # without a system, nobody hears the power button
     engine.close()
-    reached(site, row["deployment_id"], "Completed")
+    wait_for_status(site, row["deployment_id"], "Completed")
     assert "this site has no image unknown" in site.cli("vm", "start", "unknown", check=False).stderr

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import log_in, visitor
+from tests.e2e.browser import log_in, open_window
 from tests.e2e.working import onboard_when_free
 from tests.support import engine, postgres_image
 from tests.support.require import require
@@ -49,7 +49,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 def test_database_backed_up_during_writes_is_restored_consistently(site: Site, tmp_path: Path) -> None:
-    with closing(engine.client()) as client:
+    with closing(engine.connect_to_engine()) as client:
         image, file = postgres_image.build(client), tmp_path / "compose.yaml"
 
     def apply(version: int, *more: str, command: str = "psql -c CHECKPOINT", check: bool = True) -> str:
@@ -108,7 +108,7 @@ def test_pages_back_up_a_volume_and_restore_a_file_and_the_whole_volume(site: Si
         "mkdir /data/may; echo first >'/data/may/a&b'",
     )
     (file,) = site.home.glob("work/volumes/*/notes/may/*")
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         state, page = log_in(window), window.open("/volumes/")
         page.get_by_role("link", name="notes", exact=True).click()
         page.locator(".head-actions").get_by_role("link", name="Backups").click()
@@ -135,7 +135,7 @@ def test_pages_back_up_a_volume_and_restore_a_file_and_the_whole_volume(site: Si
         paths += [page.url.removeprefix(site.url), "/volumes/backups/"]
         assert window.complaints == []
     for width in (1440, 390):
-        with visitor(browser, site, width=width, state=state) as window:
+        with open_window(browser, site, width=width, state=state) as window:
             for path in paths:
                 window.open(path)
                 assert (window.overflow(), window.violations()) == (0, [])

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_across import WEB, peer_of, shut, written
+from tests.integration.test_across import WEB, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = pytest.mark.timeout(900)
 WAIT_S = 180
@@ -62,18 +62,18 @@ def deployed(bed: Bed, home: BedSite, folder: Path, word: str) -> Iterator[Pair]
             | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", serves.format(f"{word} {name}")]}}
             for name in places
         },
-        "nodes": {name: {"allocations": [name], "peer": peer_of(site)} for name, site in places.items()},
+        "nodes": {name: {"allocations": [name], "peer": get_peer_id(site)} for name, site in places.items()},
     }
-    key = home.json("deploy", "-f", written(folder, tree), "--wait", timeout_s=WAIT_S)["id"]
+    key = home.json("deploy", "-f", write_ensemble(folder, tree), "--wait", timeout_s=WAIT_S)["id"]
     yield Pair(home, key, word)
-    shut(home, key)
+    shut_down(home, key)
 
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
     for program in ("nft", "wg", "wireguard_go", "dnsmasq"):
         require(program)
-    with made("--nodes", "3", "--nat", "site2", "--nat", "site3") as running:
+    with create_testbed("--nodes", "3", "--nat", "site2", "--nat", "site3") as running:
         yield running
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from capabilities.token.rules.tokens import TokenList
 from dmsweb.client.errors import SiteRefusal
-from tests.support.envelopes import Signer, client_of, tampered
+from tests.support.envelopes import Signer, make_rest_client, tamper_with_message
 from tests.support.require import ROOT
 from tests.support.site import Site
 
@@ -34,7 +34,7 @@ def test_the_handle_names_the_node(site: Site, root: Signer) -> None:
     status = site.json("status")
     handle = root.node()
     assert (handle.did, handle.host, handle.inbox) == (status["did"], status["peer_id"], "root")
-    with client_of(site, "") as nobody:
+    with make_rest_client(site, "") as nobody:
         assert nobody.get("/actor/handle").json() == handle.document()
         # The envelope alone says who asks.
         assert nobody.post("/actor/invoke", content=b"{}").status_code == 400
@@ -97,7 +97,7 @@ def test_each_check_that_fails_is_named_in_a_signed_reply(root: Signer) -> None:
 
 
 def test_envelope_without_a_verifiable_sender_is_refused_without_a_signed_reply(root: Signer) -> None:
-    answer = root.post("invoke", tampered(root.envelope("/public/hello")))
+    answer = root.post("invoke", tamper_with_message(root.envelope("/public/hello")))
     assert answer.status_code == 401
     assert answer.json()["type"].endswith(":signature_verification_failed")
     other = Signer(root.site)

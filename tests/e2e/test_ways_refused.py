@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.envelopes import Signer, client_of
-from tests.support.owner import node_settings
+from tests.support.envelopes import Signer, make_rest_client
+from tests.support.owner import save_node_settings
 from tests.support.require import ROOT
 from tests.support.site import Site, running_site
 
@@ -59,7 +59,7 @@ def root(site: Site) -> Signer:
 
 @pytest.fixture(scope="module")
 def http(site: Site) -> Any:
-    with client_of(site, site.token) as client:
+    with make_rest_client(site, site.token) as client:
         yield client
 
 
@@ -99,14 +99,14 @@ def test_forbidden_option_is_refused_by_every_interface(
 
 
 def test_owners_allowance_admits_only_that_option(http: httpx.Client, site: Site) -> None:
-    node_settings(site, location={}, allowances=["host_namespaces"])
+    save_node_settings(site, location={}, allowances=["host_namespaces"])
     try:
         answer = http.post(NEW, json={"Ensemble": ensemble("network_mode", "host")})
         assert answer.status_code == 200, answer.text
         refused = http.post(NEW, json={"Ensemble": ensemble("privileged", True)})
         assert refused.status_code == 403
     finally:
-        node_settings(site, location={})
+        save_node_settings(site, location={})
     assert http.post(NEW, json={"Ensemble": ensemble("network_mode", "host")}).status_code == 403
 
 

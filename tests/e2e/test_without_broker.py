@@ -10,14 +10,14 @@ import pytest
 from docker import DockerClient
 
 from tests.e2e.working import (
-    allocation,
-    column,
     deploy,
-    ensemble,
-    leave_nothing,
+    get_only_allocation,
+    make_ensemble,
     onboard_when_free,
-    reached,
-    still,
+    pause_process,
+    query_column,
+    remove_all_work,
+    wait_for_status,
 )
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -52,12 +52,12 @@ def sites() -> Iterator[tuple[Site, Site]]:
 def job(sites: tuple[Site, Site]) -> Iterator[str]:
     """A service on the provider that keeps its lease, because it would be placed again."""
     asking, _ = sites
-    tree = ensemble(["sleep", "600"])
+    tree = make_ensemble(["sleep", "600"])
     tree["nodes"]["here"]["failure_recovery"] = "redeploy"
     key = deploy(asking, tree)
-    reached(asking, key, "Running")
+    wait_for_status(asking, key, "Running")
     yield key
-    leave_nothing(asking)
+    remove_all_work(asking)
 
 
 def containers(engine: DockerClient, job: str) -> list[str]:
@@ -71,23 +71,25 @@ def test_a_job_outlasts_its_lease_while_both_brokers_are_silent(
     (container,) = containers(docker_client, job)
 
     def renewed_at() -> datetime:
-        (at,) = column(providing, "SELECT confirmed_at FROM deployments_job WHERE deployment_id = ?", job)
+        (at,) = query_column(
+            providing, "SELECT confirmed_at FROM deployments_job WHERE deployment_id = ?", job
+        )
         return datetime.fromisoformat(at).replace(tzinfo=UTC)
 
-    with still(asking, "redis"), still(providing, "redis"):
+    with pause_process(asking, "redis"), pause_process(providing, "redis"):
         until = datetime.now(UTC) + LOST
         wait_for(lambda: renewed_at() > until, timeout_s=60, every_s=0.5, what="renewals of the lease")
     back = datetime.now(UTC)
     wait_for(lambda: swept_since(asking, back), timeout_s=60, every_s=0.5, what="the sweeps for lost work")
     assert containers(docker_client, job) == [container]
-    assert allocation(asking, job)["status"] == "running"
-    assert column(asking, "SELECT text FROM deployments_deploymentevent WHERE kind = 'recovery'") == []
+    assert get_only_allocation(asking, job)["status"] == "running"
+    assert query_column(asking, "SELECT text FROM deployments_deploymentevent WHERE kind = 'recovery'") == []
     for site in sites:
-        assert column(site, "SELECT text FROM node_nodeevent WHERE text LIKE 'lost%'") == []
+        assert query_column(site, "SELECT text FROM node_nodeevent WHERE text LIKE 'lost%'") == []
 
 
 def swept_since(site: Site, since: datetime) -> bool:
-    runs = column(site, "SELECT last_run_at FROM node_periodictask WHERE name IN ('sites', 'nodes')")
+    runs = query_column(site, "SELECT last_run_at FROM node_periodictask WHERE name IN ('sites', 'nodes')")
     return all(datetime.fromisoformat(at).replace(tzinfo=UTC) > since for at in runs)
 
 
@@ -98,9 +100,9 @@ def test_a_job_whose_lease_is_over_ends_while_the_broker_is_silent(
     assert containers(docker_client, job)
 
     def of_job(name: str) -> list[str]:
-        return column(providing, f"SELECT {name} FROM deployments_deployment WHERE id = ?", job)
+        return query_column(providing, f"SELECT {name} FROM deployments_deployment WHERE id = ?", job)
 
-    with still(providing, "redis"), still(asking, "web"), still(asking, "worker"):
+    with pause_process(providing, "redis"), pause_process(asking, "web"), pause_process(asking, "worker"):
         wait_for(lambda: of_job("status") == ["Failed"], timeout_s=60, every_s=0.5, what="the job's end")
         assert containers(docker_client, job) == []
     assert of_job("reason")[0].startswith("its orchestrator was silent")

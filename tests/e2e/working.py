@@ -26,9 +26,9 @@ PATIENCE_S = 60.0
 
 
 @contextmanager
-def still(site: Site, name: str) -> Iterator[None]:
+def pause_process(site: Site, name: str) -> Iterator[None]:
     """Let one of the site's processes do nothing for a while, but not while it writes: all others would wait."""
-    pid = int(process(site, name)["pid"])
+    pid = int(get_process(site, name)["pid"])
     with ExitStack() as held:
         for lock in ("turn", "gate"):
             file = site.home / "db" / f"dms.sqlite3.{lock}"
@@ -41,7 +41,7 @@ def still(site: Site, name: str) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def column(site: Site, query: str, *values: str) -> list[str]:
+def query_column(site: Site, query: str, *values: str) -> list[str]:
     """Read the site's database, which needs none of its processes."""
     with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
         return [value for (value,) in database.execute(query, values)]
@@ -58,7 +58,7 @@ def onboard_when_free(site: Site, *more: str) -> None:
     )
 
 
-def leave_nothing(site: Site) -> None:
+def remove_all_work(site: Site) -> None:
     """Shut down what runs, and delete all deployments and volumes."""
     for row in site.read("/deployments/", limit=1000)["items"]:
         if row["status"] not in TERMINAL:
@@ -79,7 +79,7 @@ def free_the_disk(site: Site) -> None:
         volumes = site.ask("/dms/node/volume/list")["Volumes"]
         for volume in (one for one in volumes if one["Name"] != DATASETS_VOLUME):
             site.ask("/dms/node/volume/delete", ID=volume["ID"], Name=volume["Name"])
-        images = images_brought(site)
+        images = list_site_images(site)
         for image in images:
             site.cli("image", "delete", image["ID"], check=False)  # the last request may be done by now
         return not (uploaded or volumes or images) and not stored_bytes(site)
@@ -93,16 +93,16 @@ def stored_bytes(site: Site) -> int:
     return sum(int(resources[name]["disk_bytes"]) for name in STORED)
 
 
-def images_brought(site: Site, search: str = "") -> list[dict[str, Any]]:
+def list_site_images(site: Site, search: str = "") -> list[dict[str, Any]]:
     """Return the images that the site has pulled or built, as of its last look at the engine."""
     listed = site.ask("/dms/node/image/list", Search=search)["Images"]
     return [image for image in listed if image["Brought"] and image["ID"]]
 
 
-def built_image(site: Site, name: str) -> dict[str, Any]:
+def wait_for_built_image(site: Site, name: str) -> dict[str, Any]:
     """Wait until the site lists the image that it has built. From then on `free_the_disk` finds it."""
     (image,) = wait_for(
-        lambda: images_brought(site, name),
+        lambda: list_site_images(site, name),
         timeout_s=PATIENCE_S,
         what=f"the image {name}",
         every_s=LOOK_EVERY_S,
@@ -110,7 +110,7 @@ def built_image(site: Site, name: str) -> dict[str, Any]:
     return image
 
 
-def ensemble(
+def make_ensemble(
     command: str | list[str],
     *,
     kind: str = "service",
@@ -155,25 +155,25 @@ def deploy(site: Site, tree: dict[str, Any], **payload: Any) -> str:
     return str(call(site, "new", Ensemble=json.dumps(tree), **payload)["EnsembleID"])
 
 
-def info(site: Site, deployment: str) -> dict[str, Any]:
+def get_deployment_info(site: Site, deployment: str) -> dict[str, Any]:
     """Return everything about a deployment."""
     return call(site, "info", ID=deployment)
 
 
-def allocation(site: Site, deployment: str) -> dict[str, Any]:
+def get_only_allocation(site: Site, deployment: str) -> dict[str, Any]:
     """Return the deployment's only allocation."""
-    (found,) = info(site, deployment)["Allocations"]
+    (found,) = get_deployment_info(site, deployment)["Allocations"]
     return dict(found)
 
 
-def reached(site: Site, deployment: str, status: str) -> dict[str, Any]:
+def wait_for_status(site: Site, deployment: str, status: str) -> dict[str, Any]:
     """Wait until the deployment has this status and return everything about it."""
 
     def look() -> dict[str, Any] | None:
         found = str(call(site, "status", ID=deployment)["Status"])  # costs a third of everything else
         if found != status and found not in TERMINAL:
             return None
-        shown = info(site, deployment)
+        shown = get_deployment_info(site, deployment)
         assert found == status, (shown, site.log("worker")[-3000:])
         return shown
 
@@ -185,10 +185,10 @@ def shut_down(site: Site, *deployments: str) -> None:
     for deployment in deployments:
         call(site, "shutdown", ID=deployment)
     for deployment in deployments:
-        reached(site, deployment, "Completed")
+        wait_for_status(site, deployment, "Completed")
 
 
-def containers(deployment: str) -> list[str]:
+def list_containers(deployment: str) -> list[str]:
     """Return the ids of the deployment's containers, running or not."""
     with closing(docker.from_env()) as client:
         found = client.api.containers(all=True, filters={"label": f"dms.deployment={deployment}"})
@@ -201,12 +201,12 @@ def no_network(site: Site, deployment: str) -> bool:
     return not path.exists() or deployment not in json.loads(path.read_text())["taken"]
 
 
-def process(site: Site, name: str) -> dict[str, Any]:
+def get_process(site: Site, name: str) -> dict[str, Any]:
     """Return what the supervisor says about one process."""
     return next(entry for entry in site.processes if entry["name"] == name)
 
 
-def node_worker(site: Site) -> str:
+def get_node_worker(site: Site) -> str:
     """Return the name of the worker that holds the node."""
     names = wait_for(
         lambda: [one["name"] for one in site.processes if one["pid"] == site.holder("node")], what="a worker"
@@ -214,18 +214,18 @@ def node_worker(site: Site) -> str:
     return str(names[0])
 
 
-def kill(site: Site, name: str) -> int:
+def kill_process(site: Site, name: str) -> int:
     """End a process of the site without any warning; return its pid."""
-    pid = int(process(site, name)["pid"])
+    pid = int(get_process(site, name)["pid"])
     os.kill(pid, signal.SIGKILL)
     return pid
 
 
-def replaced(site: Site, name: str, pid: int) -> None:
+def wait_for_replacement(site: Site, name: str, pid: int) -> None:
     """Wait until the supervisor has put another process in the killed one's place."""
 
     def look() -> bool:
-        now = process(site, name)
+        now = get_process(site, name)
         return bool(now["state"] == "running" and now["pid"] != pid)
 
     wait_for(look, timeout_s=PATIENCE_S, what=f"another {name}", every_s=LOOK_EVERY_S)

@@ -63,7 +63,9 @@ def ends_well(process: BaseProcess) -> None:
 
 
 def due(node: Node) -> Allocation:
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 

@@ -8,7 +8,7 @@ import threading
 import django
 from django.db import transaction
 
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 from tests.integration.release_race import somebody_waits
 from tests.support.services import wait_for
 
@@ -27,11 +27,11 @@ def main():
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
     nodes = {"first": world.make_node(), "second": world.make_node()}
-    ensemble = world.ensemble(
-        {name: world.allocation("service") for name in nodes},
+    ensemble = world.make_ensemble(
+        {name: world.make_allocation("service") for name in nodes},
         nodes={name: {"allocations": [name], "peer": node.peer_id} for name, node in nodes.items()},
     )
-    deployment = world.submit(nodes["first"], world.make_owner(), ensemble)
+    deployment = world.submit_ensemble(nodes["first"], world.make_owner(), ensemble)
     deployment_advance(deployment.pk)
     assert deployment.instances.update(reason=Cause.UNCONFIRMED) == 2
     Deployment.objects.update(status=COMPLETED, outcome=Outcome.UNCONFIRMED)
@@ -48,7 +48,7 @@ def main():
         confirm_ends_on_node(nodes["second"])
         second_has_committed.set()
 
-    in_threads([confirm_first, confirm_second])
+    run_in_threads([confirm_first, confirm_second])
     deployment.refresh_from_db()
     assert deployment.outcome == Outcome.CANCELLED, deployment.outcome
 

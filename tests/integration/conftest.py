@@ -23,11 +23,11 @@ def idle(testbed: Bed) -> Bed:
             if row["status"] not in {"Completed", "Failed"} and not row.get("site"):
                 site.cli("shutdown", row["id"], "--json", check=False)
     for site in testbed.sites:
-        wait_for(functools.partial(idles, site), what=f"nothing to run on {site.name}", timeout_s=90)
+        wait_for(functools.partial(is_idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
     return testbed
 
 
-def idles(site: BedSite) -> bool:
+def is_idle(site: BedSite) -> bool:
     """Say whether every deployment of a site has ended."""
     rows = site.read("/deployments/")["items"]
     return all(row["status"] in {"Completed", "Failed"} for row in rows)

@@ -13,7 +13,7 @@ from typing import Any
 
 import django
 
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 
 ALLOCATIONS = 6
 ADVANCERS = 3
@@ -23,7 +23,7 @@ def crowd(works: Sequence[Callable[[], Any]], deployment: str) -> None:
     """Do the works, and advance the deployment all the while."""
     from deployments.engine.advance import deployment_advance
 
-    in_threads([*works, *[partial(deployment_advance, deployment)] * ADVANCERS])
+    run_in_threads([*works, *[partial(deployment_advance, deployment)] * ADVANCERS])
     deployment_advance(deployment)
 
 
@@ -53,18 +53,18 @@ def take_over_together(node: Any, owner: Any, service: dict[str, Any]) -> None:
 
     keys: list[str] = []
     for _ in range(3):
-        made = world.submit(node, owner, world.ensemble({"one": service}))
+        made = world.submit_ensemble(node, owner, world.make_ensemble({"one": service}))
         Deployment.objects.filter(pk=made.pk).update(predecessors=keys)
         deployment_advance(made.pk)
         keys.append(made.pk)
     Allocation.objects.filter(deployment__in=keys[1:]).update(prepared_at=timezone.now())
-    in_threads([partial(deployment_advance, key) for key in keys[1:]])
+    run_in_threads([partial(deployment_advance, key) for key in keys[1:]])
     assert (
         list(Deployment.objects.filter(pk__in=keys, desired="run").values_list("pk", flat=True)) == keys[2:]
     )
     for key in reversed(keys):
         shut_down_and_advance(key)
-        world.ended(Allocation.objects.get(deployment=key), "stopped", None)
+        world.report_ended(Allocation.objects.get(deployment=key), "stopped", None)
         assert deployment_advance(key) == "Completed"
 
 
@@ -82,11 +82,11 @@ def main(rounds: int) -> None:
     sys.setswitchinterval(1e-5)
     node, owner = world.make_node(), world.make_owner()
     small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.allocation("service", resources=small)
+    one = world.make_allocation("service", resources=small)
     for number in range(rounds):
         take_over_together(node, owner, one)
-        tree = world.ensemble({f"a{index}": one for index in range(ALLOCATIONS)})
-        deployment = world.submit(node, owner, tree).pk
+        tree = world.make_ensemble({f"a{index}": one for index in range(ALLOCATIONS)})
+        deployment = world.submit_ensemble(node, owner, tree).pk
         deployment_advance(deployment)
         rows = list(Deployment.objects.get(pk=deployment).allocations.all())
         starts = [partial(world.started, row) for row in rows]
@@ -97,7 +97,7 @@ def main(rounds: int) -> None:
             assert Deployment.objects.get(pk=deployment).status == "Running"
             assert shown(deployment) == {"running"}
             shut_down_and_advance(deployment)
-        crowd([partial(world.ended, row, "stopped", None) for row in rows], deployment)
+        crowd([partial(world.report_ended, row, "stopped", None) for row in rows], deployment)
         assert Deployment.objects.get(pk=deployment).status == "Completed"
         assert shown(deployment) == {"terminated"}
         assert not Reservation.objects.filter(deployment_id=deployment).exists()

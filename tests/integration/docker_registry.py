@@ -22,9 +22,9 @@ import httpx
 from docker import DockerClient
 
 from tests.integration.docker_rig import wait_for
-from tests.support.engine import busybox_tar
+from tests.support.engine import make_busybox_tar
 from tests.support.require import require
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 
 # bcrypt of "secret", cheapest cost: the registry knows no other hash, and Python 3.13 cannot make one.
 HTPASSWD = "user:$2b$04$OQ1Xzf63OcwUX5OPk41bS.9dglVcixc1cElNsit/I9NGErJpIf7YG\n"
@@ -41,7 +41,7 @@ class Registry:
     """One registry process. With `netns` it listens on the loopback of a site of a test-bed."""
 
     def __init__(self, folder: Path, *, auth: bool = False, port: int = 0, netns: str = "") -> None:
-        self.port = port or free_port()
+        self.port = port or find_free_port()
         self._through = ["nsenter", f"--net=/run/netns/{netns}", "--"] if netns else []
         self.host = f"127.0.0.1:{self.port}"
         text = CONFIG + (AUTH if auth else "")
@@ -66,7 +66,7 @@ class Registry:
 
 
 @contextmanager
-def registry(folder: Path, *, auth: bool = False, port: int = 0, netns: str = "") -> Iterator[Registry]:
+def run_registry(folder: Path, *, auth: bool = False, port: int = 0, netns: str = "") -> Iterator[Registry]:
     """A registry for the time of a block."""
     folder.mkdir(parents=True, exist_ok=True)
     made = Registry(folder, auth=auth, port=port, netns=netns)
@@ -122,7 +122,7 @@ def push_platforms(host: str, name: str, architectures: Sequence[str]) -> str:
         return stored(kind, json.dumps(document).encode(), place)
 
     def image(architecture: str) -> dict[str, object]:
-        layer = io.BytesIO(busybox_tar())
+        layer = io.BytesIO(make_busybox_tar())
         with tarfile.open(fileobj=layer, mode="a") as tar:
             entry = tarfile.TarInfo("data/made-for")
             entry.size = len(architecture)
@@ -209,7 +209,9 @@ def connect(target: int | Path) -> socket.socket:
 
 
 @contextmanager
-def relay(target: int | Path, bytes_per_s: int = 0, port: int = 0, most_bytes: int = 0) -> Iterator[Relay]:
+def run_relay(
+    target: int | Path, bytes_per_s: int = 0, port: int = 0, most_bytes: int = 0
+) -> Iterator[Relay]:
     """A relay for the time of a block."""
     made = Relay(target, bytes_per_s, port, most_bytes)
     try:
@@ -218,7 +220,7 @@ def relay(target: int | Path, bytes_per_s: int = 0, port: int = 0, most_bytes: i
         made.cut()
 
 
-def docker_config(folder: Path, registry_host: str, user: str, password: str) -> Path:
+def write_docker_config(folder: Path, registry_host: str, user: str, password: str) -> Path:
     """Write a Docker config with credentials, as `docker login` does; return its folder (DOCKER_CONFIG)."""
     folder.mkdir(parents=True, exist_ok=True)
     auth = base64.b64encode(f"{user}:{password}".encode()).decode()

@@ -37,7 +37,7 @@ step = st.one_of(
 plan = st.lists(step, min_size=1, max_size=5)
 
 
-def in_threads(works: list[Callable[[], Any]]) -> list[Any]:
+def run_in_threads(works: list[Callable[[], Any]]) -> list[Any]:
     """Run all at once, each with a connection of its own; return what each returned, raise what one raised."""
     from django.db import connections
 
@@ -160,7 +160,7 @@ def last_of(fight: Fight, threads: int) -> None:
     for number, (centicores, static, dynamic) in enumerate(rounds * 3):
         fight.clear()
         names = [f"{number}-{thread}" for thread in range(threads)]
-        wins = in_threads([partial(fight.commit, name, centicores, static, dynamic) for name in names])
+        wins = run_in_threads([partial(fight.commit, name, centicores, static, dynamic) for name in names])
         fight.settled()
         assert wins.count(True) == 1, wins
     fight.clear()
@@ -188,7 +188,7 @@ def main(threads: int, seed_value: int) -> None:
     @given(st.lists(plan, min_size=threads, max_size=threads))
     def along_plans(plans: list[list[Any]]) -> None:
         fight.clear()
-        in_threads([partial(fight.run, f"p{number}", steps) for number, steps in enumerate(plans)])
+        run_in_threads([partial(fight.run, f"p{number}", steps) for number, steps in enumerate(plans)])
         fight.settled()
 
     along_plans()

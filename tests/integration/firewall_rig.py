@@ -14,7 +14,7 @@ from node.firewall.rules.egress import Egress, Reach
 from tests.integration.docker_rig import Rig
 from tests.support.namespaces import MOCK_PORT, Mock
 from tests.support.require import require
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, Machine, World, world
+from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, Machine, MachineNetwork, create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.firewall import rules
 
@@ -31,7 +31,7 @@ FAR = {"internet", "by name"}
 class Place:
     """A machine, and the mock servers around it."""
 
-    world: World
+    world: MachineNetwork
     machine: Machine
     on_machine: Mock
     on_lan: Mock
@@ -72,7 +72,9 @@ class GuardedRig(Rig):
 
     def reached(self, execution_id: str, more: Mapping[str, str] | None = None) -> set[str]:
         """Return the names of the place's targets, and of `more`, that answer an execution."""
-        return set(self.inside(execution_id, *dialling(self.place.targets | dict(more or {}))).splitlines())
+        return set(
+            self.inside(execution_id, *make_dial_command(self.place.targets | dict(more or {}))).splitlines()
+        )
 
     def rules(self) -> str:
         """Return the node's table; "" without one."""
@@ -89,16 +91,16 @@ class GuardedRig(Rig):
         ]
 
 
-def dialling(targets: Mapping[str, str]) -> list[str]:
+def make_dial_command(targets: Mapping[str, str]) -> list[str]:
     """Return the command that prints the names of the targets that answer."""
     return ["sh", "-c", DIAL, "dial", *(f"{name}={address}" for name, address in targets.items())]
 
 
 @contextmanager
-def placed() -> Iterator[Place]:
+def create_place() -> Iterator[Place]:
     """Give a machine with a public address and a local network."""
     require("nft")
-    with world("") as made, ExitStack() as stack:
+    with create_machines("") as made, ExitStack() as stack:
         (machine,) = made.machines
         near = (stack.enter_context(one.serving("near")) for one in (machine.inside, machine.lan))
         stack.enter_context(made.internet.serving("far"))
@@ -107,7 +109,7 @@ def placed() -> Iterator[Place]:
 
 @pytest.fixture(scope="module")
 def place() -> Iterator[Place]:
-    with placed() as made:
+    with create_place() as made:
         yield made
 
 

@@ -11,7 +11,7 @@ from functools import partial
 
 import django
 
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 
 HANDS = 8
 ALLOWED = 3
@@ -33,7 +33,7 @@ def main(rounds: int) -> None:
     sys.setswitchinterval(1e-5)
     node = world.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
     resources = {"cpu": {"cores": 1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    tree = world.ensemble({"one": world.allocation(resources=resources)})
+    tree = world.make_ensemble({"one": world.make_allocation(resources=resources)})
     for number in range(rounds):
         owner = world.make_owner(f"owner{number}")
         set_quota(owner, {"cpu_centicores": ALLOWED * 100})
@@ -41,14 +41,14 @@ def main(rounds: int) -> None:
 
         def submit() -> None:
             try:
-                let_in.append(world.submit(node, owner, tree).pk)  # noqa: B023 - done before the next round
+                let_in.append(world.submit_ensemble(node, owner, tree).pk)  # noqa: B023 - done before the next round
             except Refusal as refusal:
                 assert refusal.code == "quota_exceeded", refusal
 
-        in_threads([submit] * HANDS)
+        run_in_threads([submit] * HANDS)
         assert len(let_in) == ALLOWED, let_in
         lower = partial(set_quota, owner, {"cpu_centicores": (ALLOWED - 1) * 100})
-        in_threads([lower, *(partial(deployment_advance, pk) for pk in let_in)])
+        run_in_threads([lower, *(partial(deployment_advance, pk) for pk in let_in)])
         held = Reservation.objects.filter(owner=owner).count()
         unfinished = Deployment.objects.filter(owner=owner).exclude(status="Failed").count()
         assert held == unfinished, (held, unfinished)

@@ -14,7 +14,7 @@ import django
 from django.db import connection, transaction
 from django.utils import timezone
 
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 from tests.support.services import wait_for
 
 
@@ -36,8 +36,8 @@ def main() -> None:
     from node.models import Reservation
     from node.outside import OUTSIDE
     from tests.unit.deployments import world
-    from tests.unit.deployments.played_orchestrator import Orchestrator
-    from tests.unit.deployments.updating import service, tree
+    from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+    from tests.unit.deployments.updating import make_service, make_service_ensemble
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
@@ -55,16 +55,18 @@ def main() -> None:
                 items, until = [ledger.LedgerItem(name, Resources(1))], timezone.now() + timedelta(hours=1)
                 ledger.commit(node, deployment_id=name, owner=node.identity, items=items, expires_at=until)
 
-        in_threads([commit, lambda: held.wait(30) and work()])
+        run_in_threads([commit, lambda: held.wait(30) and work()])
 
-    site = Orchestrator(world.make_owner("orchestrator"), node, tree(web=service()))
+    site = FakeOrchestrator(world.make_owner("orchestrator"), node, make_service_ensemble(web=make_service()))
     site.hold("web")
     site.bid(2, "web")
     site.wishes.clear()
     against_a_commit("first", site.wish("hold", "web", number=2).send)
     assert site.row("web", 2).status == "pending"
 
-    row = world.submit(node, world.make_owner(), tree(a=service(), b=service()))
+    row = world.submit_ensemble(
+        node, world.make_owner(), make_service_ensemble(a=make_service(), b=make_service())
+    )
     deployment_advance(row.pk)
     # One instance of the round has not been committed, so the engine discards the round and begins another.
     row.instances.update(desired="hold", execution_id="")

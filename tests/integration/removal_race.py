@@ -10,7 +10,7 @@ import django
 from django.db import transaction
 from django.utils import timezone
 
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 from tests.integration.release_race import somebody_waits
 from tests.support.services import wait_for
 
@@ -24,7 +24,7 @@ def main():
     from dmsweb.database.schema import migrate_if_needed
     from node.outside import OUTSIDE
     from tests.unit.deployments import world
-    from tests.unit.deployments.lifecycle.nodes.test_giving_up import end, running_on, vanish
+    from tests.unit.deployments.lifecycle.nodes.test_giving_up import mark_lost, remove_node, start_on_node
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
@@ -32,8 +32,8 @@ def main():
     os.environ["DMS_NODE_ID"] = str(host.pk)
     admin = ensure_user_identity(create_user("root", admin=True))
     handle_node_heartbeat(worker, timezone.now(), starting=True)
-    deployment = running_on(worker, host)
-    vanish(worker)
+    deployment = start_on_node(worker, host)
+    mark_lost(worker)
     # From its second allocation on, a removal always finds the deployment stopping.
     request_deployment_stop(deployment, "stopped by the test")
     locked = threading.Event()
@@ -47,9 +47,9 @@ def main():
 
     def remove_worker():
         assert locked.wait(30)
-        end(host, admin, Node=worker.name, Force=True)
+        remove_node(host, admin, Node=worker.name, Force=True)
 
-    in_threads([run_engine_step, remove_worker])
+    run_in_threads([run_engine_step, remove_worker])
     worker.refresh_from_db()
     assert worker.removed_at is not None
 

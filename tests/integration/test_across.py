@@ -14,7 +14,7 @@ import docker
 import pytest
 import yaml
 
-from tests.support.remains import routers
+from tests.support.remains import list_routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
@@ -33,7 +33,7 @@ SLEEP = WEB | {
 }
 
 
-def ensemble(**nodes: dict[str, Any]) -> dict[str, Any]:
+def make_ensemble(**nodes: dict[str, Any]) -> dict[str, Any]:
     """Return an ensemble with one sleeping allocation on each node."""
     return {
         "version": "V1",
@@ -42,7 +42,7 @@ def ensemble(**nodes: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def written(folder: Path, tree: dict[str, Any]) -> str:
+def write_ensemble(folder: Path, tree: dict[str, Any]) -> str:
     path = folder / "ensemble.yaml"
     path.write_text(yaml.safe_dump(tree))
     return str(path)
@@ -55,36 +55,36 @@ def deploy(site: BedSite, file: str, *more: str, ok: bool = True) -> dict[str, A
     return document
 
 
-def plan(site: BedSite, file: str) -> dict[str, Any]:
+def plan_deployment(site: BedSite, file: str) -> dict[str, Any]:
     done = site.cli("plan", "-f", file, "--json", check=False)
     document: dict[str, Any] = json.loads(done.stdout)
     return document
 
 
-def where(site: BedSite, key: str) -> dict[str, str]:
+def get_placement(site: BedSite, key: str) -> dict[str, str]:
     """Return ensemble node to peer id."""
-    manifest = asked(site, "/dms/node/deployment/manifest", ID=key)["Manifest"]
+    manifest = ask_site(site, "/dms/node/deployment/manifest", ID=key)["Manifest"]
     return {name: node["peer"] for name, node in manifest["nodes"].items()}
 
 
-def asked(site: BedSite, path: str, **payload: Any) -> Any:
+def ask_site(site: BedSite, path: str, **payload: Any) -> Any:
     return site.ask(path, **payload)
 
 
-def shut(site: BedSite, key: str) -> None:
-    asked(site, "/dms/node/deployment/shutdown", ID=key)
-    wait_for(lambda: status(site, key) in {"Completed", "Failed"}, what="its end", timeout_s=60)
+def shut_down(site: BedSite, key: str) -> None:
+    ask_site(site, "/dms/node/deployment/shutdown", ID=key)
+    wait_for(lambda: get_status(site, key) in {"Completed", "Failed"}, what="its end", timeout_s=60)
 
 
-def status(site: BedSite, key: str) -> str:
-    return str(asked(site, "/dms/node/deployment/status", ID=key)["Status"])
+def get_status(site: BedSite, key: str) -> str:
+    return str(ask_site(site, "/dms/node/deployment/status", ID=key)["Status"])
 
 
-def peer_of(site: BedSite) -> str:
+def get_peer_id(site: BedSite) -> str:
     return str(site.document["peer_id"])
 
 
-def held(site: BedSite) -> tuple[Any, list[str]]:
+def get_held_resources(site: BedSite) -> tuple[Any, list[str]]:
     """Return what is committed and allocated, and the containers that run. That of the firewall is the node's own."""
     nodes = site.read("/nodes/", ordering="created_at")["items"]
     resources = site.read(f"/nodes/{nodes[0]['id']}/ledger/")
@@ -93,7 +93,7 @@ def held(site: BedSite) -> tuple[Any, list[str]]:
     return (resources["committed"], resources["allocated"]), running
 
 
-def fetched(url: str) -> str:
+def fetch_url(url: str) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with opener.open(url, timeout=60) as answer:
         return str(answer.read().decode())
@@ -112,11 +112,11 @@ def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed,
     # A node opens its firewall only to sites that have answered it. Until then, work uses the private network.
     two.greet(three)
     three.greet(two)
-    before = [held(site) for site in idle.sites]
+    before = [get_held_resources(site) for site in idle.sites]
     large = WEB | {"resources": {"cpu": {"cores": 0.6}, "ram": {"size": "64MiB"}, "disk": {"size": "100MiB"}}}
     tree = {
         "version": "V1",
-        "exclude_peers": [peer_of(one)],
+        "exclude_peers": [get_peer_id(one)],
         # Either node would fit on each of the two sites; both on none.
         "allocations": {"front": large, "back": large},
         "nodes": {
@@ -124,35 +124,39 @@ def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed,
             "b": {"allocations": ["back"], "ports": [{"public": 20080, "private": 80, "allocation": "back"}]},
         },
     }
-    key = deploy(one, written(tmp_path, tree))["id"]
-    assert set(where(one, key).values()) == {peer_of(two), peer_of(three)}
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+    assert set(get_placement(one, key).values()) == {get_peer_id(two), get_peer_id(three)}
     rows = {row["name"]: row for row in json.loads(one.cli("show", key, "--json").stdout)["allocations"]}
-    addresses = {peer_of(site): site.address for site in idle.sites}
-    places = where(one, key)
+    addresses = {get_peer_id(site): site.address for site in idle.sites}
+    places = get_placement(one, key)
     pages = {}
     for node, name in (("a", "a.front"), ("b", "b.back")):
         port = rows[name]["ports"][0]["public"]
         wait_for(functools.partial(listens, addresses[places[node]], port), what="the page")
-        pages[node] = fetched(f"http://{addresses[places[node]]}:{port}/")
+        pages[node] = fetch_url(f"http://{addresses[places[node]]}:{port}/")
     # Each is told where the other one is.
     assert f"DMS_BACK_HOST={addresses[places['b']]}\n" in pages["a"]
     assert "DMS_BACK_PORT_80=20080\n" in pages["a"]
     assert f"DMS_FRONT_HOST={addresses[places['a']]}\n" in pages["b"]
     for site in (two, three):
-        (mine,) = asked(site, "/dms/node/allocations/list")["allocations"]
+        (mine,) = ask_site(site, "/dms/node/allocations/list")["allocations"]
         assert (mine["deployment_id"], mine["status"]) == (key, "running")
-        (committed, allocated), containers = held(site)
+        (committed, allocated), containers = get_held_resources(site)
         assert (allocated["cpu_cores"], allocated["ram_bytes"]) == (0.6, 64 << 20)
-        assert (len(containers), len(routers(site))) == (2, 1)
-    shut(one, key)
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=30)
+        assert (len(containers), len(list_routers(site))) == (2, 1)
+    shut_down(one, key)
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="what was before",
+        timeout_s=30,
+    )
 
 
 def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     for site, place in ((one, "NA/US"), (two, "EU/DE"), (three, "AS/CH")):
         site.cli("capability", "--location", place)
-    peers = {site.name: peer_of(site) for site in idle.sites}
+    peers = {site.name: get_peer_id(site) for site in idle.sites}
     try:
         asia = {"accept": [{"continent": "AS", "country": "CH"}]}
         europe = {"accept": [{"continent": "EU"}]}
@@ -164,22 +168,22 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
             "d": {"peer": peers["site3"]},
         }
         cases = [
-            (ensemble(**nodes), {"a": "site3", "b": "site2", "c": "site2", "d": "site3"}),
-            (ensemble(a={}) | {"exclude_peers": [peers["site1"], peers["site2"]]}, {"a": "site3"}),
+            (make_ensemble(**nodes), {"a": "site3", "b": "site2", "c": "site2", "d": "site3"}),
+            (make_ensemble(a={}) | {"exclude_peers": [peers["site1"], peers["site2"]]}, {"a": "site3"}),
         ]
         for tree, expected in cases:
-            file = written(tmp_path, tree)
-            found = plan(one, file)
+            file = write_ensemble(tmp_path, tree)
+            found = plan_deployment(one, file)
             assert {row["subject"]: row["peer_id"] for row in found["placements"]} == {
                 name: peers[site] for name, site in expected.items()
             }
             key = deploy(one, file)["id"]
-            assert where(one, key) == {name: peers[site] for name, site in expected.items()}
-            shut(one, key)
-        nowhere = written(
-            tmp_path, ensemble(a={"location": {"accept": [{"continent": "AF", "country": "ZA"}]}})
+            assert get_placement(one, key) == {name: peers[site] for name, site in expected.items()}
+            shut_down(one, key)
+        nowhere = write_ensemble(
+            tmp_path, make_ensemble(a={"location": {"accept": [{"continent": "AF", "country": "ZA"}]}})
         )
-        refused = plan(one, nowhere)
+        refused = plan_deployment(one, nowhere)
         assert refused["placeable"] is False
         assert {line["peer"] for line in refused["reasons"] if line["check"] == "location"} == {
             "site1",
@@ -190,11 +194,11 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
         assert failed["status"] == "Failed" and "places that the ensemble accepts" in failed["reason"]
         for site, price in ((one, "0.90 EUR"), (two, "0.10 EUR"), (three, "0.50 EUR")):
             site.cli("capability", "--price", price)
-        cheap = written(tmp_path, ensemble(a={}) | {"weights": {"price": 100}})
-        assert plan(one, cheap)["placements"][0]["peer_id"] == peers["site2"]
+        cheap = write_ensemble(tmp_path, make_ensemble(a={}) | {"weights": {"price": 100}})
+        assert plan_deployment(one, cheap)["placements"][0]["peer_id"] == peers["site2"]
         key = deploy(one, cheap)["id"]
-        assert where(one, key) == {"a": peers["site2"]}
-        shut(one, key)
+        assert get_placement(one, key) == {"a": peers["site2"]}
+        shut_down(one, key)
     finally:
         for site in idle.sites:
             site.cli("capability", "--location", "", "--price", "")
@@ -202,46 +206,49 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
 
 def test_edge_latency_constraint_uses_measured_round_trips(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
-    peers = {site.name: peer_of(site) for site in idle.sites}
+    peers = {site.name: get_peer_id(site) for site in idle.sites}
     idle.cli("slow", "site1-site3", "150")
     idle.cli("slow", "site2-site3", "150")
-    tree = ensemble(a={}, b={}) | {
+    tree = make_ensemble(a={}, b={}) | {
         "spread": True,
         # A slow link takes 300 ms at least, and a quick one longer than usual on a busy machine.
         "edges": [{"edges": ["a", "b"], "rtt": 290}],
     }
-    file = written(tmp_path, tree)
-    assert {row["peer_id"] for row in plan(one, file)["placements"]} == {peers["site1"], peers["site2"]}
+    file = write_ensemble(tmp_path, tree)
+    assert {row["peer_id"] for row in plan_deployment(one, file)["placements"]} == {
+        peers["site1"],
+        peers["site2"],
+    }
     key = deploy(one, file)["id"]
-    assert set(where(one, key).values()) == {peers["site1"], peers["site2"]}
-    shut(one, key)
+    assert set(get_placement(one, key).values()) == {peers["site1"], peers["site2"]}
+    shut_down(one, key)
     far = tree | {"exclude_peers": [peers["site2"]]}
-    failed = deploy(one, written(tmp_path, far), ok=False)
+    failed = deploy(one, write_ensemble(tmp_path, far), ok=False)
     assert "edge" in failed["reason"]
 
 
 def test_edge_bandwidth_constraint_is_enforced(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
-    peers = {site.name: peer_of(site) for site in idle.sites}
+    peers = {site.name: get_peer_id(site) for site in idle.sites}
     # A mebibyte takes a round trip at least, so that no more than 28 Mbit/s are seen over a slow link.
     idle.cli("slow", "site1-site3", "150")
     idle.cli("slow", "site2-site3", "150")
-    tree = ensemble(a={}, b={}) | {"spread": True, "edges": [{"edges": ["a", "b"], "bw": 30_000}]}
-    key = deploy(one, written(tmp_path, tree))["id"]
-    assert set(where(one, key).values()) == {peers["site1"], peers["site2"]}
-    shut(one, key)
+    tree = make_ensemble(a={}, b={}) | {"spread": True, "edges": [{"edges": ["a", "b"], "bw": 30_000}]}
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+    assert set(get_placement(one, key).values()) == {peers["site1"], peers["site2"]}
+    shut_down(one, key)
     far = tree | {"exclude_peers": [peers["site2"]]}
-    failed = deploy(one, written(tmp_path, far), ok=False)
+    failed = deploy(one, write_ensemble(tmp_path, far), ok=False)
     assert "edge" in failed["reason"]
-    shown = plan(one, written(tmp_path, far))
+    shown = plan_deployment(one, write_ensemble(tmp_path, far))
     assert any("kbit/s" in str(reason) for reason in shown["reasons"]), shown["reasons"]
 
 
 def test_pin_to_an_unreachable_site_fails_with_that_reason(idle: Bed, tmp_path: Path) -> None:
     one, _, three = idle.sites
-    peer = peer_of(three)
+    peer = get_peer_id(three)
     idle.cli("partition", "site3|site1,site2")
-    failed = deploy(one, written(tmp_path, ensemble(a={"peer": peer})), ok=False)
+    failed = deploy(one, write_ensemble(tmp_path, make_ensemble(a={"peer": peer})), ok=False)
     assert failed["status"] == "Failed"
     # By a connection that was kept from before, or a new one.
     assert "site3 did not bid" in failed["reason"]
@@ -263,40 +270,42 @@ def test_compose_build_context_is_sent_to_another_site_and_built_there(idle: Bed
     # The same files as an ensemble that only the second site may run.
     answer = deploy(one, str(compose))
     shown = json.loads(one.cli("show", answer["id"], "--json").stdout)
-    shut(one, answer["id"])
+    shut_down(one, answer["id"])
     (execution,) = (row["execution"] for row in shown["ensemble"]["V1"]["allocations"].values())
     web = {**WEB, "execution": {"type": "docker", **execution["params"], "build": "app"}}
     port = {"public": 20082, "private": 80, "allocation": "web"}
     tree = {
         "version": "V1",
         "allocations": {"web": web},
-        "nodes": {"a": {"allocations": ["web"], "ports": [port], "peer": peer_of(two)}},
+        "nodes": {"a": {"allocations": ["web"], "ports": [port], "peer": get_peer_id(two)}},
     }
-    key = deploy(one, written(tmp_path, tree))["id"]
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
     wait_for(functools.partial(listens, two.address, 20082), what="the page")
-    assert fetched(f"http://{two.address}:20082/index.html") == page
+    assert fetch_url(f"http://{two.address}:20082/index.html") == page
     assert "\nmade here\n" in one.cli("logs", key).stdout
-    shut(one, key)
+    shut_down(one, key)
 
 
 def test_ended_remote_allocation_restarts_on_the_same_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
-    there = {"peer": peer_of(two)}
-    key = deploy(one, written(tmp_path, ensemble(a=there, b=there, c={"peer": peer_of(one)})))["id"]
+    there = {"peer": get_peer_id(two)}
+    key = deploy(
+        one, write_ensemble(tmp_path, make_ensemble(a=there, b=there, c={"peer": get_peer_id(one)}))
+    )["id"]
     one.cli("stop", key, "a-a")
 
     def row(name: str) -> dict[str, Any]:
-        found = asked(one, "/dms/node/deployment/info", ID=key, AllocationNames=[name])["Allocations"]
+        found = ask_site(one, "/dms/node/deployment/info", ID=key, AllocationNames=[name])["Allocations"]
         return dict(found[0])
 
     wait_for(lambda: row("a-a")["status"] == "terminated", what="the end of one", timeout_s=120)
     one.cli("start", key)
     wait_for(lambda: row("a-a")["status"] == "running", what="its second start", timeout_s=120)
     assert row("a-a")["attempt"] == 2
-    shut(one, key)
+    shut_down(one, key)
     # The other site has released its part, which is placed again; the own one starts where it was.
     one.cli("start", key, "--wait")
-    assert status(one, key) == "Running"
-    assert (where(one, key)["a"], row("a-a")["attempt"]) == (peer_of(two), 3)
+    assert get_status(one, key) == "Running"
+    assert (get_placement(one, key)["a"], row("a-a")["attempt"]) == (get_peer_id(two), 3)
     assert (row("c-a")["status"], row("c-a")["attempt"]) == ("running", 2)
-    shut(one, key)
+    shut_down(one, key)

@@ -13,8 +13,16 @@ import docker
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
-from tests.support.history import runs_on, twice
+from tests.integration.test_across import (
+    WEB,
+    deploy,
+    get_held_resources,
+    get_peer_id,
+    get_status,
+    shut_down,
+    write_ensemble,
+)
+from tests.support.history import find_overlapping_runs, list_runs
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
@@ -26,7 +34,7 @@ REDEPLOY = {"failure_recovery": "redeploy"}
 PATIENCE_S = 120
 
 
-def services(**nodes: dict[str, Any]) -> dict[str, Any]:
+def make_services(**nodes: dict[str, Any]) -> dict[str, Any]:
     """Return an ensemble with one service on each node, of the node's name."""
     return {
         "version": "V1",
@@ -35,11 +43,11 @@ def services(**nodes: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def on(site: BedSite) -> dict[str, str]:
-    return {"peer": peer_of(site)}
+def pin_to(site: BedSite) -> dict[str, str]:
+    return {"peer": get_peer_id(site)}
 
 
-def containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
+def list_containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
     """Return site, id and start time of a deployment's running containers, by the name of their allocation."""
     found: dict[str, list[tuple[str, str, str]]] = {}
     for site in bed.sites:
@@ -51,20 +59,23 @@ def containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
     return found
 
 
-def places(bed: Bed, key: str) -> dict[str, list[str]]:
-    return {name: [one[0] for one in found] for name, found in containers(bed, key).items()}
+def get_container_sites(bed: Bed, key: str) -> dict[str, list[str]]:
+    return {name: [one[0] for one in found] for name, found in list_containers(bed, key).items()}
 
 
-def shown(site: BedSite, key: str) -> dict[str, str]:
+def get_allocation_statuses(site: BedSite, key: str) -> dict[str, str]:
     """Return the status of each allocation, as people see it."""
     rows = site.ask("/dms/node/deployment/info", ID=key)["Allocations"]
     return {row["name"].rpartition(".")[2]: row["status"] for row in rows}
 
 
-def becomes(site: BedSite, key: str, **wanted: str) -> None:
+def wait_for_statuses(site: BedSite, key: str, **wanted: str) -> None:
     """Wait until a deployment is Running, and these allocations have these statuses."""
     wait_for(
-        lambda: wanted.items() <= shown(site, key).items() and status(site, key) == "Running",
+        lambda: (
+            wanted.items() <= get_allocation_statuses(site, key).items()
+            and get_status(site, key) == "Running"
+        ),
         what=str(wanted),
         timeout_s=PATIENCE_S,
     )
@@ -72,14 +83,14 @@ def becomes(site: BedSite, key: str, **wanted: str) -> None:
 
 def stays(bed: Bed, *keys: str) -> None:
     """Watch deployments of the first site for longer than a part takes to count as lost: nothing may change."""
-    before = {key: containers(bed, key) for key in keys}
+    before = {key: list_containers(bed, key) for key in keys}
     until = time.monotonic() + NUMBERS.part_lost_s + 3 * NUMBERS.sites_sweep_s
 
     def watched() -> bool:
         for key in keys:
-            assert containers(bed, key) == before[key]
-            assert shown(bed.sites[0], key) == dict.fromkeys(before[key], "running")
-            assert status(bed.sites[0], key) == "Running"
+            assert list_containers(bed, key) == before[key]
+            assert get_allocation_statuses(bed.sites[0], key) == dict.fromkeys(before[key], "running")
+            assert get_status(bed.sites[0], key) == "Running"
         return time.monotonic() > until
 
     wait_for(watched, what="the end of the watch", timeout_s=PATIENCE_S, every_s=2)
@@ -88,46 +99,53 @@ def stays(bed: Bed, *keys: str) -> None:
 @pytest.fixture
 def bed(idle: Bed) -> Iterator[Bed]:
     """Three idle sites. Afterwards nothing may be left on them, and nothing may have run twice."""
-    before, began = [held(site) for site in idle.sites], time.time()
+    before, began = [get_held_resources(site) for site in idle.sites], time.time()
     yield idle
     idle.mend()
     for row in idle.sites[0].read("/deployments/")["items"]:
         if row["status"] not in {"Completed", "Failed"}:
-            shut(idle.sites[0], row["id"])
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=90)
+            shut_down(idle.sites[0], row["id"])
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="what was before",
+        timeout_s=90,
+    )
     until = time.time()
-    runs = [run for site in idle.sites for run in runs_on(site.docker, began, until, f"{LABEL}.allocation")]
-    assert runs and twice(runs) == []
+    runs = [run for site in idle.sites for run in list_runs(site.docker, began, until, f"{LABEL}.allocation")]
+    assert runs and find_overlapping_runs(runs) == []
 
 
 def test_a_service_that_is_stopped_and_started_on_another_site_runs_once(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
-    free = services(keep=on(one), a=REDEPLOY) | {"spread": True}
-    pinned = services(keep=on(one), a=on(two) | REDEPLOY)
-    keys = [deploy(one, written(tmp_path, tree))["id"] for tree in (free, pinned)]
-    before = {key: (places(bed, key), containers(bed, key)["keep"]) for key in keys}
+    free = make_services(keep=pin_to(one), a=REDEPLOY) | {"spread": True}
+    pinned = make_services(keep=pin_to(one), a=pin_to(two) | REDEPLOY)
+    keys = [deploy(one, write_ensemble(tmp_path, tree))["id"] for tree in (free, pinned)]
+    before = {key: (get_container_sites(bed, key), list_containers(bed, key)["keep"]) for key in keys}
     for key in keys:
         one.cli("stop", key, "a")
     for key in keys:
-        becomes(one, key, a="terminated")
-        assert places(bed, key) == {"keep": [one.name]}
+        wait_for_statuses(one, key, a="terminated")
+        assert get_container_sites(bed, key) == {"keep": [one.name]}
         one.cli("start", key, "a")
     for key in keys:
-        becomes(one, key, a="running")
-        assert (places(bed, key), containers(bed, key)["keep"]) == before[key]
+        wait_for_statuses(one, key, a="running")
+        assert (get_container_sites(bed, key), list_containers(bed, key)["keep"]) == before[key]
     stays(bed, *keys)
 
 
 def test_a_guest_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
     one, two, three = bed.sites
-    tree = services(mover={}, keeper=on(two)) | {"exclude_peers": [peer_of(three)], "weights": {"price": 100}}
+    tree = make_services(mover={}, keeper=pin_to(two)) | {
+        "exclude_peers": [get_peer_id(three)],
+        "weights": {"price": 100},
+    }
     later = (time.gmtime().tm_hour + 12) % 24
     closed = {"zone": "UTC", "own": [], "open": [{"from": f"{later:02}:00", "to": f"{later:02}:05"}]}
     two.cli("capability", "--price", "1 EUR")
     try:
-        key = deploy(one, written(tmp_path, tree))["id"]
-        assert places(bed, key) == {"mover": [one.name], "keeper": [two.name]}
-        keeper = containers(bed, key)["keeper"]
+        key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+        assert get_container_sites(bed, key) == {"mover": [one.name], "keeper": [two.name]}
+        keeper = list_containers(bed, key)["keeper"]
         one.cli("preferences", "--set", f"guest_hours={json.dumps(closed)}")
         moves_beside(bed, key, two, keeper)
     finally:
@@ -138,15 +156,15 @@ def test_a_guest_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path
 
 def test_allocation_of_a_lost_site_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
     one, two, three = bed.sites
-    tree = services(mover=REDEPLOY, keeper=on(two))
+    tree = make_services(mover=REDEPLOY, keeper=pin_to(two))
     two.cli("capability", "--price", "1 EUR")
     try:
-        more = {"exclude_peers": [peer_of(one)], "weights": {"price": 100}}
-        key = deploy(one, written(tmp_path, tree | more))["id"]
+        more = {"exclude_peers": [get_peer_id(one)], "weights": {"price": 100}}
+        key = deploy(one, write_ensemble(tmp_path, tree | more))["id"]
     finally:
         two.cli("capability", "--price", "")
-    assert places(bed, key) == {"mover": [three.name], "keeper": [two.name]}
-    keeper = containers(bed, key)["keeper"]
+    assert get_container_sites(bed, key) == {"mover": [three.name], "keeper": [two.name]}
+    keeper = list_containers(bed, key)["keeper"]
     bed.cli("partition", "site1,site2|site3")
     moves_beside(bed, key, two, keeper)
     bed.mend()
@@ -158,11 +176,14 @@ def moves_beside(bed: Bed, key: str, site: BedSite, keeper: object) -> None:
     one = bed.sites[0]
 
     def arrived() -> bool:
-        assert (containers(bed, key)["keeper"], shown(one, key)["keeper"]) == (keeper, "running")
-        return places(bed, key).get("mover") == [site.name]
+        assert (list_containers(bed, key)["keeper"], get_allocation_statuses(one, key)["keeper"]) == (
+            keeper,
+            "running",
+        )
+        return get_container_sites(bed, key).get("mover") == [site.name]
 
     wait_for(arrived, what="the move", timeout_s=PATIENCE_S, every_s=1)
-    becomes(one, key, mover="running", keeper="running")
+    wait_for_statuses(one, key, mover="running", keeper="running")
     for name in ("mover", "keeper"):
         assert one.cli("logs", key, name).stdout.endswith("it runs\n")
 
@@ -175,18 +196,21 @@ def test_a_part_on_a_full_site_is_replaced_only_by_one_that_can_run(bed: Bed, tm
     def version(**execution: Any) -> str:
         web = SERVICE | {"resources": WEB["resources"] | {"cpu": {"cores": cores}}}
         allocations = {"web": web | {"execution": TALKS | execution}}
-        tree = services(web=on(two) | port) | {"allocations": allocations, "metadata": {"name": "replaced"}}
-        return written(tmp_path, tree)
+        tree = make_services(web=pin_to(two) | port) | {
+            "allocations": allocations,
+            "metadata": {"name": "replaced"},
+        }
+        return write_ensemble(tmp_path, tree)
 
     old = deploy(one, version())["id"]
-    before = containers(bed, old)
+    before = list_containers(bed, old)
 
     failed = deploy(one, version(image="dms.local/missing:1", pull_policy="never"), "--replace", ok=False)
     assert failed["status"] == "Failed"
     assert "dms.local/missing:1" in failed["reason"] and f"({old[:8]}) keeps running" in failed["reason"]
-    assert (containers(bed, old), status(one, old)) == (before, "Running")
+    assert (list_containers(bed, old), get_status(one, old)) == (before, "Running")
 
     new = deploy(one, version(cmd=[*TALKS["cmd"], "second"]), "--replace")["id"]
-    assert (places(bed, old), status(one, old)) == ({}, "Completed")
-    assert places(bed, new) == {"web": [two.name]}
-    assert held(two)[0][1]["cpu_cores"] == cores
+    assert (get_container_sites(bed, old), get_status(one, old)) == ({}, "Completed")
+    assert get_container_sites(bed, new) == {"web": [two.name]}
+    assert get_held_resources(two)[0][1]["cpu_cores"] == cores

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_across import peer_of, status
-from tests.integration.test_across_changes import PATIENCE_S, containers, places
+from tests.integration.test_across import get_peer_id, get_status
+from tests.integration.test_across_changes import PATIENCE_S, get_container_sites, list_containers
 from tests.integration.test_across_updates import bed as bed
-from tests.support.history import Run, runs_on
+from tests.support.history import Run, list_runs
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
@@ -58,23 +58,25 @@ def deployed(bed: Bed, folder: Path, text: str) -> str:
 
 def runs_since(bed: Bed, since_s: float) -> list[Run]:
     return sorted(
-        run for site in bed.sites for run in runs_on(site.docker, since_s, time.time(), f"{LABEL}.allocation")
+        run
+        for site in bed.sites
+        for run in list_runs(site.docker, since_s, time.time(), f"{LABEL}.allocation")
     )
 
 
 @pytest.mark.parametrize("sites", rotate([[1, 0, 2], [2, 1, 0]], 1, others=pytest.mark.soak))
 def test_depends_on_holds_between_sites_at_each_start(bed: Bed, tmp_path: Path, sites: list[int]) -> None:
     began, one = time.time(), bed.sites[0]
-    key = deployed(bed, tmp_path, CHAIN.format(*(peer_of(bed.sites[number]) for number in sites)))
+    key = deployed(bed, tmp_path, CHAIN.format(*(get_peer_id(bed.sites[number]) for number in sites)))
     first, second, third = runs_since(bed, began)
     assert [run.engine for run in (first, second, third)] == [bed.sites[number].docker for number in sites]
     assert first.until < second.since < third.since - 3e9
 
     one.cli("stop", key)
-    wait_for(lambda: status(one, key) == "Completed", what="the stop", timeout_s=PATIENCE_S)
+    wait_for(lambda: get_status(one, key) == "Completed", what="the stop", timeout_s=PATIENCE_S)
     began = time.time()
     one.cli("start", key)
-    wait_for(lambda: len(containers(bed, key)) == 2, what="both services", timeout_s=PATIENCE_S)
+    wait_for(lambda: len(list_containers(bed, key)) == 2, what="both services", timeout_s=PATIENCE_S)
     second, third = runs_since(bed, began)
     assert second.allocation.endswith(".second") and second.since < third.since - 3e9
 
@@ -82,14 +84,14 @@ def test_depends_on_holds_between_sites_at_each_start(bed: Bed, tmp_path: Path, 
 def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> None:
     began, one = time.time(), bed.sites[0]
     key = deployed(bed, tmp_path, GROUP)
-    homes = places(bed, key)
+    homes = get_container_sites(bed, key)
     assert len({site for (site,) in homes.values()}) == 2
 
     seen: dict[str, Run] = {}
 
     def anew(size: int, *command: str) -> None:
         """Run a command, or kill a copy, and wait for the next run of the group."""
-        before = containers(bed, key)
+        before = list_containers(bed, key)
         if command:
             one.cli(*command, timeout_s=2 * PATIENCE_S)
         else:
@@ -98,9 +100,9 @@ def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> Non
             site.within("docker", "-H", site.docker, "kill", container)
 
         def replaced() -> bool:
-            now = containers(bed, key)
+            now = list_containers(bed, key)
             fresh = len(now) == size and all(now[name] != before.get(name) for name in now)
-            return fresh and status(one, key) == "Running"
+            return fresh and get_status(one, key) == "Running"
 
         wait_for(replaced, what=f"a new run after {command or 'a kill'}", timeout_s=PATIENCE_S)
         # An engine remembers only its last few hundred events.
@@ -108,10 +110,10 @@ def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> Non
 
     anew(2)
     anew(2, "restart", key, "work-2", "--wait")
-    assert places(bed, key) == homes
+    assert get_container_sites(bed, key) == homes
     (free,) = (site for site in bed.sites if [site.name] not in homes.values())
-    anew(2, "move", key, "--only", "work-2", "--to", peer_of(free))
-    assert places(bed, key) == homes | {"work-2": [free.name]}
+    anew(2, "move", key, "--only", "work-2", "--to", get_peer_id(free))
+    assert get_container_sites(bed, key) == homes | {"work-2": [free.name]}
     anew(3, "scale", key, "work=3")
     told = one.cli("exec", key, "work-2", "--", "cat", "/data/runs").stdout.splitlines()
     assert told == ["rank 1 of 2"] * 4 + ["rank 1 of 3"]

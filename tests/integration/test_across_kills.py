@@ -21,8 +21,16 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
-from tests.support.history import runs_on, twice
+from tests.integration.test_across import (
+    WEB,
+    deploy,
+    get_held_resources,
+    get_peer_id,
+    get_status,
+    shut_down,
+    write_ensemble,
+)
+from tests.support.history import find_overlapping_runs, list_runs
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
@@ -47,7 +55,7 @@ Answer = subprocess.CompletedProcess[str]
 ENDS = {"Running", "Failed", "Completed"}
 
 
-def newest(site: BedSite) -> tuple[str, str] | None:
+def read_newest_deployment(site: BedSite) -> tuple[str, str] | None:
     """Return id and status of the newest deployment, straight from the database, without a word to the site."""
     path = Home(site.home).path("db", "dms.sqlite3")
     with sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=5) as link:
@@ -57,18 +65,18 @@ def newest(site: BedSite) -> tuple[str, str] | None:
     return (row[0], row[1]) if row else None
 
 
-def reached(site: BedSite, phase: str, known: str) -> tuple[str, str]:
+def wait_for_phase(site: BedSite, phase: str, known: str) -> tuple[str, str]:
     """Return id and status of the new deployment as soon as it is in `phase`, or beyond it."""
     after = set(PHASES[PHASES.index(phase) :]) | {"Failed", "Completed"}
 
     def there() -> tuple[str, str] | None:
-        row = newest(site)
+        row = read_newest_deployment(site)
         return row if row and row[0] != known and row[1] in after else None
 
     return wait_for(there, what=phase, timeout_s=60, every_s=0.003)  # type: ignore[return-value]
 
 
-def ensemble(provider: str) -> dict[str, Any]:
+def make_pinned_ensemble(provider: str) -> dict[str, Any]:
     """Return one container that is pinned to a site."""
     return {
         "version": "V1",
@@ -102,14 +110,14 @@ def test_killing_any_party_in_any_phase_runs_nothing_twice(
     idle: Bed, tmp_path: Path, who: str, phase: str
 ) -> None:
     one, two, _ = idle.sites
-    provider = peer_of(two)
-    before = [held(site) for site in idle.sites]
+    provider = get_peer_id(two)
+    before = [get_held_resources(site) for site in idle.sites]
     began = time.time()
-    file = written(tmp_path, ensemble(provider))
+    file = write_ensemble(tmp_path, make_pinned_ensemble(provider))
     harm = killing(idle, who)
     if phase in {"Preparing", "Committing"}:
         idle.cli("slow", "site1-site2", "100")
-    known, answers = (newest(one) or ("", ""))[0], list[Answer]()
+    known, answers = (read_newest_deployment(one) or ("", ""))[0], list[Answer]()
     call: tuple[str, ...] = ("deploy", "-f", file, "--json")
     if phase == "ShuttingDown":
         known = ""
@@ -117,7 +125,7 @@ def test_killing_any_party_in_any_phase_runs_nothing_twice(
         call = ("shutdown", key, "--json")
     asking = threading.Thread(target=lambda: answers.append(one.cli(*call, check=False)), daemon=True)
     asking.start()
-    key, _ = reached(one, phase, known)
+    key, _ = wait_for_phase(one, phase, known)
     harm()
     asking.join(60)
     time.sleep(1.0)  # long enough away to be missed
@@ -126,20 +134,24 @@ def test_killing_any_party_in_any_phase_runs_nothing_twice(
     # Where whoever bids is there all the time, a restart of whoever asks must not cost the deployment.
     if phase == "Running" or (who, phase) == ("orchestrator", "Preparing"):
         wanted = {"Running"}
-    wait_for(lambda: status(one, key) in wanted, what=f"one of {wanted}", timeout_s=90)
+    wait_for(lambda: get_status(one, key) in wanted, what=f"one of {wanted}", timeout_s=90)
     for answer in answers:
         if answer.returncode == 0 and phase != "ShuttingDown":
             assert json.loads(answer.stdout)["id"] == key, "what was acknowledged is there"
-    if status(one, key) == "Running":
-        wait_for(lambda: len(held(two)[1]) == 1, what="its container", timeout_s=30)
-        shut(one, key)
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=90)
+    if get_status(one, key) == "Running":
+        wait_for(lambda: len(get_held_resources(two)[1]) == 1, what="its container", timeout_s=30)
+        shut_down(one, key)
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="what was before",
+        timeout_s=90,
+    )
     until = time.time()
     runs = [
         run
         for site in idle.sites
-        for run in runs_on(site.docker, began, until, f"{LABEL}.allocation")
+        for run in list_runs(site.docker, began, until, f"{LABEL}.allocation")
         if run.allocation.startswith(key)
     ]
-    assert twice(runs) == []
+    assert find_overlapping_runs(runs) == []
     assert all(run.until for run in runs), "something runs still"

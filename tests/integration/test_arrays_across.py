@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.conftest import idles
+from tests.integration.conftest import is_idle
 from tests.support.examples import is_soak
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
@@ -64,6 +64,6 @@ def test_every_index_has_its_result_once_although_a_site_dies(idle: Bed, tmp_pat
 
     idle.mend()
     for site in idle.sites:
-        wait_for(lambda site=site: idles(site), what=f"nothing to run on {site.name}", timeout_s=180)
+        wait_for(lambda site=site: is_idle(site), what=f"nothing to run on {site.name}", timeout_s=180)
     assert tasks(home) == before, "what the site says after its return changes no result"
     home.cli("array", "delete", "wide")

@@ -16,7 +16,7 @@ import pytest
 from tests.support import postgres_image
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = pytest.mark.timeout(900)
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
@@ -53,7 +53,7 @@ def bed() -> Iterator[Bed]:
     with pytest.MonkeyPatch.context() as patch:
         for name, value in QUICK.items():
             patch.setenv(name, value)
-        with made("--nodes", "1", "--workers", "2", "--no-onboard") as testbed:
+        with create_testbed("--nodes", "1", "--workers", "2", "--no-onboard") as testbed:
             for worker in testbed.workers:
                 with engine(worker) as client:
                     postgres_image.build(client)

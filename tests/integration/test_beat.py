@@ -24,7 +24,7 @@ from capabilities.config.numbers import NUMBERS
 from node.models import Node, PeriodicTask
 from node.periodic.lease import KEY, read_beat_lease_holder
 from node.wake import format_node_queue
-from tests.support.services import redis_server
+from tests.support.services import run_redis
 from tests.unit.node.machines import make_node
 from workers.runtime import beat
 from workers.runtime.periodic import PAUSE_HEADER
@@ -83,7 +83,7 @@ def unserved(tmp_path: Path, settings: Any, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.fixture
 def rig(unserved: Rig, tmp_path: Path) -> Iterator[Rig]:
-    with redis_server(tmp_path):
+    with run_redis(tmp_path):
         yield unserved
 
 
@@ -169,7 +169,7 @@ def test_broker_outage_resumes_idle_sweeps(unserved: Rig, tmp_path: Path) -> Non
     unserved.app.conf.beat_schedule = {"hooks": every("hooks", 5, "network")}
     scheduler = unserved.beat()
     for _ in range(2):
-        with redis_server(tmp_path):
+        with run_redis(tmp_path):
             assert unserved.run(20, scheduler) == {("network", "hooks"): 1}
         unserved.run(4, scheduler, read=False)
 
@@ -249,7 +249,7 @@ def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> 
     for expected in ({"site"}, {"site", "hourly"}):
         unserved.run(60, one, read=False)
         assert read_beat_lease_holder() == ""
-        with redis_server(tmp_path):
+        with run_redis(tmp_path):
             assert {task for _, task in unserved.run(9, one)} == expected
     one.close()
 
@@ -258,13 +258,13 @@ def test_broker_outage_between_two_polls_logs_one_line(
     unserved: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = unserved.beat()
-    with redis_server(tmp_path):
+    with run_redis(tmp_path):
         unserved.run(4.5, one)
     unserved.now += 1.4  # a task is due, and the next look is not
     one.tick()
     [line] = [line for line in caplog.records if line.levelno >= logging.WARNING]
     assert line.getMessage().startswith("beat waits for the broker") and not line.exc_info
-    with redis_server(tmp_path):
+    with run_redis(tmp_path):
         assert {task for _, task in unserved.run(9, one)} == {"site", "hourly"}
         one.close()
 

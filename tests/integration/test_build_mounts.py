@@ -11,7 +11,7 @@ from docker import DockerClient
 from deployments.spec.formats.bundle import CACHES_VOLUME
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
-from tests.integration.test_docker_build import run
+from tests.integration.test_docker_build import build_and_run
 from workers.executors.base import ExecutorError
 from workers.images.base import REFERENCE
 from workers.images.building import caches
@@ -22,9 +22,9 @@ FILLS = f"FROM {REFERENCE}\nRUN --mount=type=cache,target=/c "
 
 def test_a_cache_serves_the_next_build_of_its_owner_only_until_it_is_cleaned(rig: Rig, build: Build) -> None:
     def seen(word: str, **changes: object) -> list[str]:
-        return run(rig, build(f"{FILLS} touch /c/{word}; ls /c > /seen", "cat", "/seen", **changes))[
-            1
-        ].split()
+        return build_and_run(
+            rig, build(f"{FILLS} touch /c/{word}; ls /c > /seen", "cat", "/seen", **changes)
+        )[1].split()
 
     assert seen("a") == ["a"]
     assert seen("b", owner_did=build.second) == ["b"]
@@ -77,7 +77,7 @@ def test_a_secret_reaches_the_command_but_no_image_no_log_and_no_key(
         return {"secrets": [{"id": "key", "secret": name, "base64": base64.b64encode(data).decode()}]}
 
     request = build(text, "sh", "-c", "cat /length; find / -xdev -name secrets", build=secrets(value))
-    said, wrote = run(rig, request)
+    said, wrote = build_and_run(rig, request)
     assert "file ***, variable ***.\n" in said and "secrets" not in wrote and wrote.startswith("21\n")
     image = build.image_of(request)
     assert value not in b"".join(docker_client.api.get_image(image))
@@ -88,14 +88,14 @@ def test_a_secret_reaches_the_command_but_no_image_no_log_and_no_key(
     assert len(docker_client.containers.list(all=True, filters={"label": f"dms.node={rig.node}"})) == 1
     assert build.image_of(build(text, build=secrets(b"another value"))) == image
     assert build.image_of(build(text, build=secrets(value, "another name"))) != image
-    said, _ = run(rig, build(f"{text}LABEL a=b\n", "true", build=secrets(b"another value")))
+    said, _ = build_and_run(rig, build(f"{text}LABEL a=b\n", "true", build=secrets(b"another value")))
     assert "unchanged since an earlier build" in said
 
 
 def test_a_command_runs_again_only_if_a_file_that_it_mounts_has_changed(rig: Rig, build: Build) -> None:
     text = f"FROM {REFERENCE}\nRUN --mount=source=a.txt,target=/a.txt cp /a.txt /copy\n"
-    run(rig, build(text, "true"))
+    build_and_run(rig, build(text, "true"))
     (build.top / "other").touch()
-    assert "unchanged since" in run(rig, build(text, "true"))[0]
+    assert "unchanged since" in build_and_run(rig, build(text, "true"))[0]
     (build.top / "a.txt").write_text("changed")
-    assert run(rig, build(text, "cat", "/copy"))[1] == "changed"
+    assert build_and_run(rig, build(text, "cat", "/copy"))[1] == "changed"

@@ -21,11 +21,11 @@ from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
 from tests.e2e import working
-from tests.integration.docker_registry import relay
-from tests.support.hanging_registry import HangingRegistry, hanging_registry
-from tests.support.migrated import tables_give
+from tests.integration.docker_registry import run_relay
+from tests.support.hanging_registry import HangingRegistry, run_hanging_registry
+from tests.support.migrated import copy_into_home
 from tests.support.services import wait_for
-from tests.support.stock import Stock, ending
+from tests.support.stock import DjangoCommands, stop_afterwards
 from workers.images.access import OWNER
 from workers.images.building.steps import compute_owner_label
 
@@ -41,11 +41,11 @@ Worker = subprocess.Popen[bytes]
 
 
 @pytest.fixture(scope="module")
-def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Stock]:
+def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[DjangoCommands]:
     """An onboarded site without a worker."""
     settings = {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_PERIODIC_NOTED_S": "1"}
-    with ending(Stock(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
-        tables_give(made.home)
+    with stop_afterwards(DjangoCommands(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
+        copy_into_home(made.home)
         made.manage("migrate")
         made.superuser()
         made.says(made.start("uvicorn dmsweb.asgi:application --port 0"), "Uvicorn running")
@@ -58,9 +58,9 @@ def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 
 
 @pytest.fixture(autouse=True)
-def clean(stock: Stock) -> Iterator[None]:
+def clean(stock: DjangoCommands) -> Iterator[None]:
     yield
-    working.leave_nothing(stock.site)
+    working.remove_all_work(stock.site)
     for worker in stock.started[1:]:
         worker.terminate()
         worker.wait(WAIT_S)
@@ -68,11 +68,11 @@ def clean(stock: Stock) -> Iterator[None]:
 
 @pytest.fixture
 def registry(docker_client: DockerClient) -> Iterator[HangingRegistry]:
-    with hanging_registry(docker_client) as made:
+    with run_hanging_registry(docker_client) as made:
         yield made
 
 
-def start(stock: Stock, options: str = "", *, engine: str = "") -> Worker:
+def start(stock: DjangoCommands, options: str = "", *, engine: str = "") -> Worker:
     """Start a worker with beat. One that reaches the engine through a relay also hosts libp2p."""
     through = (
         f"env DOCKER_HOST=tcp://{engine} DMS_P2P=on DMS_P2P_LISTEN=/ip4/127.0.0.1/tcp/0 " if engine else ""
@@ -101,33 +101,33 @@ def stop(worker: Worker, number: signal.Signals = signal.SIGTERM) -> None:
     wait_for(lambda: all(map(gone, beat)), timeout_s=until - time.monotonic(), what="the end of beat")
 
 
-def sql(stock: Stock, query: str, *values: str) -> list[Any]:
+def sql(stock: DjangoCommands, query: str, *values: str) -> list[Any]:
     with closing(sqlite3.connect(f"file:{stock.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
         return database.execute(query, values).fetchall()
 
 
-def rows(stock: Stock, deployment: str, columns: str) -> list[Any]:
+def rows(stock: DjangoCommands, deployment: str, columns: str) -> list[Any]:
     return sql(stock, f"SELECT {columns} FROM deployments_allocation WHERE deployment_id = ?", deployment)  # noqa: S608
 
 
-def shows(stock: Stock, deployment: str, progress: str) -> None:
+def shows(stock: DjangoCommands, deployment: str, progress: str) -> None:
     def look() -> bool:
         return any(progress in text for (text,) in rows(stock, deployment, "progress"))
 
     wait_for(look, timeout_s=WAIT_S, every_s=0.2, what=progress)
 
 
-def copying(stock: Stock) -> str:
+def copying(stock: DjangoCommands) -> str:
     """Deploy a task, and wait until its results are being copied."""
     command = f"head -c {RESULT_BYTES} /dev/zero > /tmp/out"
     key = working.deploy(
-        stock.site, working.ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
+        stock.site, working.make_ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
     )
     shows(stock, key, "storing its results")
     return key
 
 
-def results(stock: Stock, deployment: str) -> dict[str, int]:
+def results(stock: DjangoCommands, deployment: str) -> dict[str, int]:
     """Return the size of each file of results, whole or not."""
     found = (stock.home / "work" / "deployments" / deployment).rglob("*results*")
     return {path.name: path.stat().st_size for path in found}
@@ -144,35 +144,35 @@ def wait_until_copy_hangs(stock, deployment):
     wait_for(has_stopped_growing, timeout_s=WAIT_S, every_s=1, what="the copy to hang")
 
 
-def completed_with_results(stock: Stock, deployment: str) -> None:
-    working.reached(stock.site, deployment, "Completed")
+def completed_with_results(stock: DjangoCommands, deployment: str) -> None:
+    working.wait_for_status(stock.site, deployment, "Completed")
     ((name, size),) = results(stock, deployment).items()
     assert name == "results.tar" and size > RESULT_BYTES
     assert rows(stock, deployment, "status, attempt") == [("completed", 1)]
 
 
 def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
-    stock: Stock, registry: HangingRegistry, docker_client: DockerClient, tmp_path: Path
+    stock: DjangoCommands, registry: HangingRegistry, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     site, mark = stock.site, secrets.token_hex(8)
     (tmp_path / "Dockerfile").write_text(f"FROM {working.IMAGE}\nRUN {UNTIL_TOLD} # {mark}\n")
-    built = working.ensemble("true", kind="task", image="mine:1")
+    built = working.make_ensemble("true", kind="task", image="mine:1")
     built["allocations"]["one"]["execution"]["build"] = "."
     (tmp_path / "built.yaml").write_text(json.dumps(built))
-    slow = working.ensemble(f"trap 'echo asked' TERM; {UNTIL_TOLD}")
+    slow = working.make_ensemble(f"trap 'echo asked' TERM; {UNTIL_TOLD}")
     slow["allocations"]["one"]["execution"]["stop_grace_period"] = "10m"
 
     def builders() -> list[Any]:
         running = docker_client.api.containers()
         return [docker_client.containers.get(one["Id"]) for one in running if mark in one["Command"]]
 
-    with relay(ENGINE, bytes_per_s=1 << 19) as narrow:
+    with run_relay(ENGINE, bytes_per_s=1 << 19) as narrow:
         first = start(stock, engine=narrow.host)
         stopping = working.deploy(site, slow)
-        working.reached(site, stopping, "Running")
-        (service,) = map(docker_client.containers.get, working.containers(stopping))
+        working.wait_for_status(site, stopping, "Running")
+        (service,) = map(docker_client.containers.get, working.list_containers(stopping))
         working.call(site, "shutdown", ID=stopping)
-        pulling = working.deploy(site, working.ensemble("true", kind="task", image=registry.image))
+        pulling = working.deploy(site, working.make_ensemble("true", kind="task", image=registry.image))
         building = site.json("deploy", "-f", str(tmp_path / "built.yaml"))["id"]
         assert registry.hangs.wait(WAIT_S)
         wait_for(
@@ -201,12 +201,12 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
         container.exec_run(["touch", "/tmp/go"])
     completed_with_results(stock, storing)
     for key, status in {pulling: "completed", building: "completed", stopping: "terminated"}.items():
-        working.reached(site, key, "Completed")
+        working.wait_for_status(site, key, "Completed")
         assert rows(stock, key, "status, attempt, exit_code") == [(status, 1, 0)]
 
 
-def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: Stock) -> None:
-    with relay(ENGINE, most_bytes=RESULT_BYTES // 2) as stalling:
+def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: DjangoCommands) -> None:
+    with run_relay(ENGINE, most_bytes=RESULT_BYTES // 2) as stalling:
         first = start(stock, engine=stalling.host)
         start(stock, "-n second@%h")
         storing = copying(stock)
@@ -219,10 +219,10 @@ def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: S
 
 @pytest.mark.parametrize("how", ["SIGINT", "SIGQUIT", "control"])
 def test_other_worker_stop_signals_also_interrupt_a_pull(
-    stock: Stock, registry: HangingRegistry, how: str
+    stock: DjangoCommands, registry: HangingRegistry, how: str
 ) -> None:
     first = start(stock)
-    pulling = working.deploy(stock.site, working.ensemble("true", kind="task", image=registry.image))
+    pulling = working.deploy(stock.site, working.make_ensemble("true", kind="task", image=registry.image))
     assert registry.hangs.wait(WAIT_S)
     if how == "control":
         stock.start("celery -A dmsweb control shutdown")
@@ -233,23 +233,23 @@ def test_other_worker_stop_signals_also_interrupt_a_pull(
     assert rows(stock, pulling, "status, attempt") == [("pending", 1)]
     registry.answers.set()
     start(stock)
-    working.reached(stock.site, pulling, "Completed")
+    working.wait_for_status(stock.site, pulling, "Completed")
 
 
 def crowd(image: str, count: int) -> dict[str, Any]:
-    one = working.ensemble("true", kind="task", image=image)["allocations"]["one"]
+    one = working.make_ensemble("true", kind="task", image=image)["allocations"]["one"]
     one["resources"]["cpu"]["cores"], one["resources"]["ram"]["size"] = 0.01, "32MiB"
     many = {f"task{number}": copy.deepcopy(one) for number in range(count)}
     return {"allocations": many, "nodes": {"here": {"allocations": list(many)}}}
 
 
 def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
-    stock: Stock, registry: HangingRegistry, tmp_path: Path
+    stock: DjangoCommands, registry: HangingRegistry, tmp_path: Path
 ) -> None:
     site, other, pulls, at_once = stock.site, "kim", 50, NUMBERS.starts_at_once // 2
     start(stock, "-c 4")
-    service = working.deploy(site, working.ensemble("sleep 600"))
-    working.reached(site, service, "Running")
+    service = working.deploy(site, working.make_ensemble("sleep 600"))
+    working.wait_for_status(site, service, "Running")
     unwanted = working.deploy(site, crowd(registry.image, 1))
     assert registry.hangs.wait(WAIT_S)
     waiting = working.deploy(site, crowd(registry.image, pulls))
@@ -269,10 +269,10 @@ def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
     goes_on("SELECT last_run_at FROM node_periodictask WHERE name = 'sweep'")
 
     site.cli("user", "add", other)
-    (tmp_path / "small.yaml").write_text(json.dumps(working.ensemble("true", kind="task")))
+    (tmp_path / "small.yaml").write_text(json.dumps(working.make_ensemble("true", kind="task")))
     login = ("--url", site.url, "--token", site.json("user", "token", other)["token"])
     theirs = site.json("deploy", "-f", str(tmp_path / "small.yaml"), *login)["id"]
-    working.reached(site, theirs, "Completed")
+    working.wait_for_status(site, theirs, "Completed")
 
     assert pulling() == at_once
     registry.answers.set()

@@ -23,8 +23,17 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, where, written
-from tests.integration.test_across_changes import containers, places
+from tests.integration.test_across import (
+    WEB,
+    deploy,
+    get_held_resources,
+    get_peer_id,
+    get_placement,
+    get_status,
+    shut_down,
+    write_ensemble,
+)
+from tests.integration.test_across_changes import get_container_sites, list_containers
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
@@ -84,11 +93,13 @@ class Shop:
         tree = {
             "version": "V1",
             "metadata": {"name": self.name},
-            "exclude_peers": [peer_of(self.home)],
+            "exclude_peers": [get_peer_id(self.home)],
             "allocations": allocations,
-            "nodes": {"n": {"allocations": list(allocations), "peer": peer_of(self.bed.sites[1]), **node}},
+            "nodes": {
+                "n": {"allocations": list(allocations), "peer": get_peer_id(self.bed.sites[1]), **node}
+            },
         }
-        return written(self._folder, tree)
+        return write_ensemble(self._folder, tree)
 
     def deploy(self, **node: Any) -> None:
         self.key = deploy(self.home, self.file(1, **node))["id"]
@@ -114,7 +125,7 @@ class Shop:
 
     def versions(self, site: BedSite) -> set[str]:
         """Return the versions that `db` and `web` have on a site."""
-        found = containers(self.bed, self.key)
+        found = list_containers(self.bed, self.key)
         with closing(docker.APIClient(site.docker)) as engine:
             variables = [
                 engine.inspect_container(found[name][0][1])["Config"]["Env"] for name in ("db", "web")
@@ -125,7 +136,11 @@ class Shop:
         """Wait until each allocation runs once, all on one of these sites, and return that."""
 
         def there() -> BedSite | None:
-            now = places(self.bed, self.key) if status(self.home, self.key) == "Running" else {}
+            now = (
+                get_container_sites(self.bed, self.key)
+                if get_status(self.home, self.key) == "Running"
+                else {}
+            )
             return next(
                 (site for site in on if now == {name: [site.name] for name in ("db", "web", "keep")}), None
             )
@@ -143,11 +158,15 @@ class Shop:
 @pytest.fixture
 def shop(idle: Bed, tmp_path: Path) -> Iterator[Shop]:
     """Afterwards `db` must not have run twice, and nothing may be left."""
-    before, made = [held(site) for site in idle.sites], Shop(idle, tmp_path)
+    before, made = [get_held_resources(site) for site in idle.sites], Shop(idle, tmp_path)
     yield made
     idle.mend()
-    shut(made.home, made.key)
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=120)
+    shut_down(made.home, made.key)
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="what was before",
+        timeout_s=120,
+    )
     assert all(one[1] < other[0] for one, other in pairwise(made.runs())), made.runs()
 
 
@@ -166,8 +185,8 @@ def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Sh
     one, two, three = shop.bed.sites
     shop.deploy(redundancy=1)
     shop.has_standby()
-    assert where(one, shop.key) == {"n": peer_of(two), "n-standby-1": peer_of(three)}
-    assert (shop.settles(two), held(three)[1]) == (two, [])
+    assert get_placement(one, shop.key) == {"n": get_peer_id(two), "n-standby-1": get_peer_id(three)}
+    assert (shop.settles(two), get_held_resources(three)[1]) == (two, [])
     shown = one.cli("show", shop.key).stdout
     assert "\ndb~2: prepared to take over" in shown
     assert "warning: a standby of n will not have what was written to /data of db" in shown
@@ -179,7 +198,7 @@ def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Sh
     assert "takes over n" in shown
     shop.bed.mend()
     shop.has_standby()
-    assert where(one, shop.key) == {"n": peer_of(three), "n-standby-1": peer_of(two)}
+    assert get_placement(one, shop.key) == {"n": get_peer_id(three), "n-standby-1": get_peer_id(two)}
     assert len(shop.runs()) == 2
 
 
@@ -187,7 +206,7 @@ def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Sh
 def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
     one, two, _ = shop.bed.sites
     shop.deploy()
-    kept, written_before = containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
+    kept, written_before = list_containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
     kill, mend = harm(shop.bed, who, two)
     shop.bed.cli("slow", f"{one.name}-{two.name}", "100")
     one.ask("/dms/node/deployment/update", EnsembleID=shop.key, Ensemble=Path(shop.file(2)).read_text())
@@ -198,7 +217,7 @@ def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who:
     shop.settles(two)
     done = shop.finds(UPDATE["bids"] + " AND state = 'done'")
     assert shop.versions(two) == {"VERSION=2" if done else "VERSION=1"}
-    assert who == "engine" or containers(shop.bed, shop.key)["keep"] == kept
+    assert who == "engine" or list_containers(shop.bed, shop.key)["keep"] == kept
     assert shop.runs(two)[0] >= written_before
     assert shop.runs(two)[0][0] == written_before[0]
 

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from bench.chaos import storm
 from bench.chaos_plan import ENGINE, KINDS, PROCESSES, ROUND_S, WIPE, plan
 from deployments.spec.ensemble.parse import parse_ensemble
-from tests.support.examples import is_soak, search_seed
+from tests.support.examples import get_search_seed, is_soak
 from tests.support.require import require
 from tests.support.rotation import rotate
 
-SEED = search_seed() + 1
+SEED = get_search_seed() + 1
 # It takes two rounds to end the engine in both ways.
 ROUNDS = 3 if is_soak() else 2
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.races import race
+from tests.support.races import run_race
 
 ROUNDS = 3
 PROGRAM = "tests.integration.claim_race"
 
 
 def test_claim_has_one_owner_among_racing_workers_on_sqlite(tmp_path: Path) -> None:
-    race(PROGRAM, ROUNDS, tmp_path)
+    run_race(PROGRAM, ROUNDS, tmp_path)
 
 
 def test_claim_has_one_owner_among_racing_workers_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
-    race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)
+    run_race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)

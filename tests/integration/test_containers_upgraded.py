@@ -13,9 +13,9 @@ import redis
 
 from dmsweb.celery import app
 from dmsweb.testbed import release
-from tests.support.releases import V0_4, source_of
+from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
-from tests.support.services import redis_server, wait_for
+from tests.support.services import run_redis, wait_for
 from tests.support.site import UP_TIMEOUT_S, running_site
 
 pytestmark = pytest.mark.timeout(900)
@@ -47,7 +47,7 @@ def run_release(site, source, *arguments, module="dmsweb.cli"):
 @pytest.mark.ci
 def test_containers_of_release_0_4_start_with_their_files(tmp_path):
     require("docker")
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     later = datetime.now(UTC) + timedelta(hours=6)
     projects = {
         "closed": {"hours": f"{later:%H}:00-{later:%H}:30", "time_zone": "UTC"},
@@ -89,9 +89,9 @@ def count_queued_messages(broker):
 
 def test_running_work_and_queued_messages_of_release_0_4_outlast_the_upgrade(tmp_path):
     require("docker")
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     with (
-        redis_server(tmp_path) as url,
+        run_redis(tmp_path) as url,
         redis.Redis.from_url(url) as broker,
         running_site({"REDIS_URL": url}, start=False) as site,
     ):

@@ -18,14 +18,14 @@ import pytest
 from docker import DockerClient
 from docker.models.containers import Container
 
-from tests.integration.docker_registry import Registry, registry
-from tests.integration.test_across import peer_of
-from tests.integration.test_workers import onboarded
+from tests.integration.docker_registry import Registry, run_registry
+from tests.integration.test_across import get_peer_id
+from tests.integration.test_workers import onboard_machine
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.testbed import Bed
-from tests.support.workers import machines
+from tests.support.workers import run_machines
 from workers.executors.base import LABEL
 from workers.images.base_files import build_busybox_layer
 
@@ -188,10 +188,10 @@ def test_file_secret_and_tag_changes_roll_out_and_back_on_a_worker_node(
 ) -> None:
     for what in ("assets", "postgres", "redis"):
         require(what)
-    with machines() as site, registry(tmp_path / "registry", auth=True) as store:
+    with run_machines() as site, run_registry(tmp_path / "registry", auth=True) as store:
         site.join("two")
         site.reached("two", "not onboarded")
-        onboarded(site, "--node", "two")
+        onboard_machine(site, "--node", "two")
         (tmp_path / "shop").mkdir()
         with made(
             site.host, docker_client, site.node("two")["peer_id"], store.host, tmp_path / "shop"
@@ -204,10 +204,10 @@ def test_file_secret_and_tag_changes_roll_out_and_back_on_another_site(idle: Bed
     with ExitStack() as stack:
         # An engine speaks HTTP only with its own loopback, so each site has a process of the same registry there.
         stores = [
-            stack.enter_context(registry(tmp_path / "registry", auth=True, port=5000, netns=site.netns))
+            stack.enter_context(run_registry(tmp_path / "registry", auth=True, port=5000, netns=site.netns))
             for site in (one, two)
         ]
         engine = stack.enter_context(closing(DockerClient(two.docker)))
         (tmp_path / "shop").mkdir()
-        shop = stack.enter_context(made(one, engine, peer_of(two), stores[0].host, tmp_path / "shop"))
+        shop = stack.enter_context(made(one, engine, get_peer_id(two), stores[0].host, tmp_path / "shop"))
         changes_and_goes_back(shop, stores, two)

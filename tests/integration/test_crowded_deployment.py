@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.races import race
+from tests.support.races import run_race
 
 ROUNDS = 8
 PROGRAM = "tests.integration.crowd"
 
 
 def test_concurrent_workers_neither_deadlock_nor_lose_updates_on_sqlite(tmp_path: Path) -> None:
-    race(PROGRAM, ROUNDS, tmp_path)
+    run_race(PROGRAM, ROUNDS, tmp_path)
 
 
 def test_concurrent_workers_neither_deadlock_nor_lose_updates_on_postgresql(
     tmp_path: Path, postgres_url: str
 ) -> None:
-    race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)
+    run_race(PROGRAM, ROUNDS, tmp_path, DATABASE_URL=postgres_url)

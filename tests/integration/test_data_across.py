@@ -11,10 +11,10 @@ import socket
 import pytest
 from minio import Minio
 
-from tests.integration.test_across import WEB, peer_of, status, written
-from tests.integration.test_transfers import folders
-from tests.support.backups import S3_KEYS, s3_server
-from tests.support.hub import COMMITS, MODELS, TABLE, TOKEN, hub
+from tests.integration.test_across import WEB, get_peer_id, get_status, write_ensemble
+from tests.integration.test_transfers import list_volume_folders
+from tests.support.backups import S3_KEYS, run_s3_server
+from tests.support.hub import COMMITS, MODELS, TABLE, TOKEN, run_hub
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.timeout(900)
@@ -30,7 +30,7 @@ def beside(site):
 
 
 def files_of(site, name):
-    (folder,) = folders(site, name)
+    (folder,) = list_volume_folders(site, name)
     return {str(file.relative_to(folder)): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
 
 
@@ -40,7 +40,7 @@ def fill(site, *words, **more):
 
 def test_download_resumes_after_a_break_and_reaches_private_addresses_only_if_allowed(idle):
     home = idle.sites[0]
-    with hub(beside(home)) as server:
+    with run_hub(beside(home)) as server:
         source = f"{server.url}/table.csv#sha256={hashlib.sha256(TABLE).hexdigest()}"
         assert fill(home, "table", source, "--own-machines", check=False).returncode == 1
         assert server.asked == []
@@ -52,7 +52,7 @@ def test_download_resumes_after_a_break_and_reaches_private_addresses_only_if_al
 def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle):
     home = idle.sites[0]
     home.cli("secret", "set", "HUB", stdin=TOKEN)
-    with hub(beside(home)) as server:
+    with run_hub(beside(home)) as server:
         words = ("tiny", "hf://lab/tiny@v1", "--endpoint", server.url, "--no-firewall", "--own-machines")
         refused = fill(home, *words, check=False)
         assert (refused.returncode, "was not fetched" in refused.stderr) == (1, True)
@@ -66,7 +66,7 @@ def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle):
 def test_s3_download_fetches_only_objects_under_the_prefix(idle, tmp_path):
     home, (key_id, key) = idle.sites[0], S3_KEYS.values()
     home.cli("secret", "set", "S3", stdin=f"{key_id}:{key}")
-    with s3_server(tmp_path, beside(home)) as address:
+    with run_s3_server(tmp_path, beside(home)) as address:
         endpoint = address.removeprefix("s3:").removesuffix("/backups/site")
         client = Minio(endpoint.removeprefix("http://"), access_key=key_id, secret_key=key, secure=False)
         client.make_bucket("lab")
@@ -80,8 +80,8 @@ def test_s3_download_fetches_only_objects_under_the_prefix(idle, tmp_path):
 def reader(folder, site, dataset, script="md5sum </data/model.bin"):
     execution = {"type": "docker", "image": IMAGE, "cmd": ["sh", "-c", script]}
     task = WEB | {"type": "task", "execution": execution | {"files": [{"path": "/data", "dataset": dataset}]}}
-    node = {"allocations": ["read"], "peer": peer_of(site)}
-    return written(folder, {"version": "V1", "allocations": {"read": task}, "nodes": {"n": node}})
+    node = {"allocations": ["read"], "peer": get_peer_id(site)}
+    return write_ensemble(folder, {"version": "V1", "allocations": {"read": task}, "nodes": {"n": node}})
 
 
 def stored(site, volume):
@@ -126,7 +126,7 @@ def test_two_people_mount_a_dataset_here_and_on_a_lent_machine_until_it_is_withd
     assert stored(lent, ".dataset-copies") == copy
 
     running = home.json("deploy", "-f", reader(tmp_path, lent, "model", "sleep 600"), "--yes")["id"]
-    wait_for(lambda: status(home, running) == "Running", what="a reader", timeout_s=120)
+    wait_for(lambda: get_status(home, running) == "Running", what="a reader", timeout_s=120)
     home.cli("volume", "withdraw", "model")
     assert "withdrawn" in deployed(home, *fay).stdout
     assert home.cli("exec", running, "--", "wc", "-c", "/data/model.bin").stdout.split()[0] == str(len(MODEL))
@@ -160,7 +160,7 @@ def test_prepare_grid_and_merge_chain_survives_client_exit_and_a_site_restart(id
     idle.cli("kill", home.name)
     idle.cli("start", home.name)
     wait_for(
-        lambda: status(home, merge) in ("Completed", "Failed"), what="the merge", timeout_s=600, every_s=1
+        lambda: get_status(home, merge) in ("Completed", "Failed"), what="the merge", timeout_s=600, every_s=1
     )
     scores = home.cli("logs", merge, "--raw").stdout.split()
     assert scores == [str(1000 + a * b) for a in (1, 2, 3) for b in (10, 20, 30, 40)]

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from tests.integration.proxies import PROXIES
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from tests.support.tls_proxy import TlsProxy
 
 
@@ -47,7 +47,7 @@ def test_proxy_configs_forward_client_address_and_scheme_and_log_no_secrets(
     name: str, tmp_path: Path, upstream: int
 ) -> None:
     certificate = TlsProxy(tmp_path).certificate
-    plain, secure = free_port(), free_port()
+    plain, secure = find_free_port(), find_free_port()
     trust = ssl.create_default_context(cafile=str(certificate))
     told = {"X-Forwarded-For": "203.0.113.9", "X-Forwarded-Proto": "http"}
     with (

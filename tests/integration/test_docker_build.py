@@ -30,7 +30,7 @@ ONBUILD RUN echo "$SAID" > /triggered
 """
 
 
-def run(rig: Rig, request: ExecutionRequest) -> tuple[str, str]:
+def build_and_run(rig: Rig, request: ExecutionRequest) -> tuple[str, str]:
     """Start it; return what the build wrote, and what the container wrote."""
     rig.docker.start(request)
     assert rig.ended(request.execution_id).cause is Cause.COMPLETED
@@ -42,12 +42,12 @@ def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(
 ) -> None:
     text, show = f"FROM {REFERENCE}\n{STEPS}", "cat /app/a.txt list said; env"
     request = build(text, show, build={"args": {"WORD": "one"}})
-    said, wrote = run(rig, request)
+    said, wrote = build_and_run(rig, request)
     assert wrote.startswith("from the folder\nDockerfile\na.txt\none here\n")
     assert "\nSAID=one here\n" in wrote and "WORD=" not in wrote
     assert said.splitlines()[:2] == ["building team/My_App:2", f"step 1 of 8: FROM {REFERENCE}"]
     assert "built with one\n" in said
-    again, _ = run(rig, build(text, show, build={"args": {"WORD": "one"}}))
+    again, _ = build_and_run(rig, build(text, show, build={"args": {"WORD": "one"}}))
     assert again == ""
     # They count as images that the site has brought, so it deletes them when nothing uses them.
     brought = [one for one in rig.docker.stock.list_images() if one.names and one.brought]
@@ -58,9 +58,9 @@ def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(
     resting = build(f"FROM {name}\nCOPY a.txt /", "cat /triggered /a.txt")
     if is_podman():
         with pytest.raises(ExecutorError, match="Podman cannot build on an image with ONBUILD"):
-            run(rig, resting)
+            build_and_run(rig, resting)
     else:
-        said, wrote = run(rig, resting)
+        said, wrote = build_and_run(rig, resting)
         assert wrote == "one here\nfrom the folder\n" and 'RUN echo "$SAID" > /triggered' in said
     for request in (
         rig.request(params={"image": name}, owner_did="did:key:other"),
@@ -131,7 +131,7 @@ def test_failed_build_reports_the_reason(rig: Rig, build: Build) -> None:
 
 
 def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
-    run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
+    build_and_run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
     (name,) = [
         name
         for one in rig.docker.stock.list_images()

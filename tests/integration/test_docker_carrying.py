@@ -11,7 +11,7 @@ import pytest
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
-from tests.support.nvidia import UUIDS, emulated
+from tests.support.nvidia import UUIDS, emulate_driver
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.launch import ContainerLaunch, LeftOverError
 from workers.executors.docker.starting.resumptions import Resumptions
@@ -76,7 +76,7 @@ def test_every_kind_of_file_change_survives_two_container_replacements(rig, imag
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="device files need root")
 def test_gpu_change_leaves_one_container_whose_files_count_as_disk_usage(rig, docker_client, tmp_path):
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     script = f"[ -e /large ] || head -c {2 * MIB} /dev/zero > /large; {COUNT}; echo $NVIDIA_VISIBLE_DEVICES"
     images = set()
     for number, gpu in enumerate((*UUIDS, UUIDS[0]), 1):

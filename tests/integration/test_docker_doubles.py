@@ -9,14 +9,14 @@ from docker.types import IPAMConfig, IPAMPool
 from docker.utils import version_gte
 
 from tests.integration.docker_rig import Rig
-from tests.support.engine import unless_podman
+from tests.support.engine import skip_on_podman
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 from workers.network.names.subnets import SubnetAllocator
 from workers.network.router.container import UplinkNetwork
 
-pytestmark = unless_podman("refuses a second network of one name")
+pytestmark = skip_on_podman("refuses a second network of one name")
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ import pytest
 
 from deployments.models import Allocation
 from node.models import Onboarding
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.free_disk import enforce_free_disk, measure_results
 from workers.storage.files.results import find_results_archive
@@ -29,20 +29,20 @@ def check_disk(job: Allocation) -> bool:
     return job in enforce_free_disk(job.node, {job: enforce_disk_limit(job)})
 
 
-def test_job_saves_and_keeps_its_results_when_the_offer_runs_out(site: Site) -> None:
-    task = container("sh", "-c", TRAIN, kind="task", resources=RESOURCES, results=["/out", "/missing"])
+def test_job_saves_and_keeps_its_results_when_the_offer_runs_out(site: SteppedSite) -> None:
+    task = make_container("sh", "-c", TRAIN, kind="task", resources=RESOURCES, results=["/out", "/missing"])
     deployment = site.deploy({"main": task})
-    site.until(lambda: row(deployment, "main").status == "running", "the start")
-    job = row(deployment, "main")
+    site.until(lambda: get_allocation(deployment, "main").status == "running", "the start")
+    job = get_allocation(deployment, "main")
     site.until(lambda: (measure_results(job) or 0) >= 8 * MIB, "the checkpoint")
     assert not check_disk(job)
 
     # Its 28 MiB fit, but the copies of its results do not.
     Onboarding.objects.update(disk_bytes=40 * MIB)
-    assert check_disk(row(deployment, "main"))
-    site.until(lambda: row(deployment, "main").status != "running", "the end")
+    assert check_disk(get_allocation(deployment, "main"))
+    site.until(lambda: get_allocation(deployment, "main").status != "running", "the end")
 
-    job = row(deployment, "main")
+    job = get_allocation(deployment, "main")
     assert (job.status, job.reason, job.exit_code) == ("failed", "disk_limit", 0)
     assert "no space is left in the 40 MiB" in job.detail and "copies of its results need 16" in job.detail
     with tarfile.open(find_results_archive(job)) as archive:

@@ -15,10 +15,10 @@ from dmsweb.launch.doctor.containers import resolve_engine_socket
 from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
-from tests.support.engine import traits, unless_podman
+from tests.support.engine import get_traits, skip_on_podman
 from tests.support.gpus.machines import MACHINES
 from tests.support.gpus.simulation import Simulation
-from tests.support.nvidia import UUIDS, emulated
+from tests.support.nvidia import UUIDS, emulate_driver
 from tests.support.require import require
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
@@ -33,7 +33,7 @@ def test_container_sees_only_its_granted_gpu(
 ) -> None:
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     granted = ({"vendor": "NVIDIA", "uuid": UUIDS[1], "index": 1},)
     asked = {"environment": ["NVIDIA_VISIBLE_DEVICES=all", "LD_LIBRARY_PATH=/opt/lib"]}
     _, said = rig.run("sh", "-c", LOOK, gpus=granted, params=asked)
@@ -69,13 +69,13 @@ def updates(rig: Rig, client: DockerClient, **changes: Any) -> int:
     return len(list(client.events(since=since, until=int(time.time()) + 1, filters=asked, decode=True)))
 
 
-@unless_podman("gets the final limits of every container at once")
+@skip_on_podman("gets the final limits of every container at once")
 def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     assert updates(rig, docker_client) == 1
     assert updates(rig, docker_client, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1], "index": 1},)) == 0
     rig.docker._engine.runtimes = ("runsc", "runc")
@@ -89,13 +89,13 @@ def test_gpu_is_passed_by_cdi_name_or_else_by_device_files(
     folder = Path(resolve_engine_socket()).with_name("run") / "cdi"  # the engine's /var/run/cdi
     monkeypatch.setattr(engines, "CDI_FOLDERS", (folder,))
     # NVIDIA's hook is installed, which only Docker would call.
-    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: traits(docker_client).podman)
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: get_traits(docker_client).podman)
     device = {"name": UUIDS[0], "containerEdits": {"env": ["CAME=by its name"]}}
     file = folder / "nvidia.json"
     file.write_text(json.dumps({"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [device]}))
     try:
-        wait_for(lambda: traits(docker_client).list_nvidia_cdi_names(), "the engine's look at the file")
-        rig.docker.driver = emulated(tmp_path, real=True)
+        wait_for(lambda: get_traits(docker_client).list_nvidia_cdi_names(), "the engine's look at the file")
+        rig.docker.driver = emulate_driver(tmp_path, real=True)
         look = ("sh", "-c", "echo $CAME; ls /dev | grep 'nvidia[0-9]'")
         said = [rig.run(*look, gpus=({"vendor": "NVIDIA", "uuid": uuid},))[1] for uuid in UUIDS]
     finally:
@@ -114,7 +114,7 @@ def test_wsl2_gives_its_device_and_keeps_cuda_to_the_granted_card(rig, tmp_path,
 def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_path, monkeypatch):
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     rig.run("true")  # builds the base image
     source = docker_client.containers.create("dms.local/base:1", "true", environment=["CUDA_VERSION=12.9.1"])
     source.commit("dms-test/newer", "1")
@@ -144,7 +144,7 @@ def test_geforce_card_does_not_get_the_images_own_driver_library(rig, docker_cli
     monkeypatch.setattr(
         "workers.executors.docker.launch.can_engine_provide_driver", lambda engine, gpus: True
     )
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     rig.run("true")  # builds the base image
     layout = "mkdir -p /usr/local/cuda-12.9/compat; cd /usr/local; ln -s cuda-12.9 cuda; : > cuda/compat/libcuda.so.1"
     source = docker_client.containers.run(
@@ -186,7 +186,7 @@ def test_kept_container_resumes_after_its_tag_moved_to_a_newer_cuda(
 ):
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.docker.driver = emulate_driver(tmp_path, real=True)
     rig.run("true")  # builds the base image
     card = {"vendor": "NVIDIA", "uuid": UUIDS[1], "driver": "1.2", "cuda": "12.4"}
     params = {"image": "dms-test/moving:1", "keep_container": True}

@@ -14,7 +14,7 @@ from docker.errors import APIError, NotFound
 from docker.utils import parse_repository_tag
 
 from tests.integration.docker_builds import Build
-from tests.integration.docker_registry import Registry, docker_config, push, registry
+from tests.integration.docker_registry import Registry, push, run_registry, write_docker_config
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
@@ -101,7 +101,7 @@ def test_leftovers_of_a_failed_build_are_private_and_counted_to_their_owner(
 
 @pytest.fixture(scope="module")
 def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
-    with registry(tmp_path_factory.mktemp("closed"), auth=True) as made:
+    with run_registry(tmp_path_factory.mktemp("closed"), auth=True) as made:
         yield made
 
 
@@ -207,7 +207,7 @@ def test_manually_pulled_image_serves_other_sites_unless_it_may_be_private(
     pull(rig, private, pull_policy="always")  # which must not make it one person's
     for said in names:
         rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, for_other_site=True))
-    docker_config(tmp_path / "docker", closed.host, "user", "secret")
+    write_docker_config(tmp_path / "docker", closed.host, "user", "secret")
     for said in names[:2]:
         assert refusal(rig, said, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
     assert is_hidden(rig, str(image.id), for_other_site=True)

@@ -14,10 +14,10 @@ import pytest
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import iter_raw_log_text
 from dmsweb.launch.doctor.containers import resolve_engine_socket
-from tests.integration.docker_registry import relay
+from tests.integration.docker_registry import run_relay
 from tests.integration.docker_rig import Rig, wait_for
-from tests.support.engine import unless_podman
-from tests.support.services import free_port
+from tests.support.engine import skip_on_podman
+from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
@@ -50,7 +50,7 @@ def test_stdout_and_stderr_are_separate_and_tail_returns_the_last_lines(rig: Rig
 
 @pytest.mark.parametrize(
     "kind",
-    ["task", pytest.param("service", marks=unless_podman("drops followed lines when a container ends"))],
+    ["task", pytest.param("service", marks=skip_on_podman("drops followed lines when a container ends"))],
 )
 def test_follow_gets_every_byte_up_to_the_last_line(rig: Rig, kind: str) -> None:
     # Many lines, one longer than the engine's buffer, bytes that are no text, the end right after the last one.
@@ -84,7 +84,7 @@ def test_availability_and_event_watch_recover_after_an_engine_outage(
     monkeypatch.setattr(Engine, "check_availability", uncached(Engine.check_availability))
     seen: list[str] = []
     stop = threading.Event()
-    with relay(SOCKET, port=free_port()) as first:
+    with run_relay(SOCKET, port=find_free_port()) as first:
         engine = Engine({"DOCKER_HOST": f"tcp://{first.host}"})
         far = DockerExecutor(rig.node, rig.home, engine=engine)
         assert far.check_availability().available and far.check_availability().version == engine.traits.title
@@ -101,7 +101,7 @@ def test_availability_and_event_watch_recover_after_an_engine_outage(
         assert (refusal.value.cause, refusal.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
         meanwhile = rig.start("true")
         rig.ended(meanwhile)
-        with relay(SOCKET, port=port):
+        with run_relay(SOCKET, port=port):
             wait_for(lambda: meanwhile in seen, "the end that nobody saw")
             assert far.check_availability().available
             assert far.inspect(before).cause is Cause.COMPLETED

@@ -14,10 +14,10 @@ from docker import APIClient, DockerClient
 
 from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.turns import Site, site
+from tests.integration.turns import SteppedSite, site
 from tests.support import runner as run
-from tests.support.engine import unless_podman
-from tests.support.services import free_port
+from tests.support.engine import skip_on_podman
+from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container
 from workers.executors.order import ExecutionRequest
@@ -39,7 +39,7 @@ while True:
 
 
 def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> None:
-    tcp, second, udp = free_port(), free_port(), free_port(socket.SOCK_DGRAM)
+    tcp, second, udp = find_free_port(), find_free_port(), find_free_port(socket.SOCK_DGRAM)
     serve = f"mkdir /tmp/www; echo served > /tmp/www/index.html; httpd -f -p 8080 -h /tmp/www & python3 -c '{UDP_ECHO}'"
     ports = (PortBinding(tcp, 8080), PortBinding(second, 8080), PortBinding(udp, 9000, "udp"))
     rig.start(params={"image": machine_image, "cmd": ["sh", "-c", serve]}, ports=ports)
@@ -66,11 +66,11 @@ def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> 
     wait_for(echoed, "the echo over UDP")
 
 
-@unless_podman("publishes ports only for IPv4")
+@skip_on_podman("publishes ports only for IPv4")
 def test_a_port_answers_over_ipv4_and_ipv6(rig: Rig) -> None:
     """Only what the machine itself reaches is asked; the container says one word to each caller."""
     rig.docker._bind_address = BIND_DEFAULT
-    port = free_port()
+    port = find_free_port()
     serve = "mkdir /tmp/www; echo served > /tmp/www/index.html; httpd -f -p 8080 -h /tmp/www"
     rig.start("sh", "-c", serve, ports=(PortBinding(port, 8080),))
 
@@ -88,7 +88,7 @@ def test_a_port_answers_over_ipv4_and_ipv6(rig: Rig) -> None:
 
 def test_a_taken_port_is_named_and_may_be_tried_again(rig: Rig) -> None:
     with closing(socket.socket()) as taken:
-        taken.bind(("127.0.0.1", free_port()))
+        taken.bind(("127.0.0.1", find_free_port()))
         taken.listen()
         port = taken.getsockname()[1]
         request = rig.request("true", ports=(PortBinding(port, 80),))
@@ -114,7 +114,7 @@ def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, oth
     assert any("unreachable\n" in log and "served" not in log for log in said)
 
 
-@unless_podman("keeps no ends apart from its containers")
+@skip_on_podman("keeps no ends apart from its containers")
 def test_stale_endpoint_of_a_removed_container_does_not_keep_the_network(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,7 +139,7 @@ def test_network_removal_is_retried_if_a_container_joins_meanwhile(
 
 @pytest.mark.django_db(transaction=True)
 def test_leftover_network_used_by_a_foreign_container_does_not_block_other_cleanup(
-    site: Site, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+    site: SteppedSite, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     base.ensure_base_image(docker_client.api, timeout_s=60)
     did = site.node.identity.did
@@ -152,11 +152,11 @@ def test_leftover_network_used_by_a_foreign_container_does_not_block_other_clean
     try:
         with monkeypatch.context() as patch:
             patch.setattr(site.docker, "list_deployments", lambda _: ["used", "free"])
-            run.compare(site.node)
+            run.reconcile_executions(site.node)
         assert site.docker.list_deployments(did) == ["used"]
     finally:
         stranger.remove(force=True)
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert site.docker.list_deployments(did) == []
 
 

@@ -18,9 +18,16 @@ import pytest
 from docker import DockerClient
 from docker.utils import parse_repository_tag
 
-from tests.integration.docker_registry import Registry, docker_config, push, push_platforms, registry, relay
+from tests.integration.docker_registry import (
+    Registry,
+    push,
+    push_platforms,
+    run_registry,
+    run_relay,
+    write_docker_config,
+)
 from tests.integration.docker_rig import Rig
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.order import Mount
@@ -32,13 +39,13 @@ LOGIN = {"username": "user", "password": "secret"}
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
-    with registry(tmp_path_factory.mktemp("registry")) as made:
+    with run_registry(tmp_path_factory.mktemp("registry")) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
-    with registry(tmp_path_factory.mktemp("guarded"), auth=True) as made:
+    with run_registry(tmp_path_factory.mktemp("guarded"), auth=True) as made:
         push(docker_client, f"{made.host}/team/tool:1", credentials=LOGIN)
         yield made
 
@@ -58,7 +65,7 @@ def removed(client: DockerClient, reference: str) -> None:
 
 def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client: DockerClient) -> None:
     # Podman tells its progress only once a second.
-    with relay(store.port, 1 << 20) as slow:
+    with run_relay(store.port, 1 << 20) as slow:
         push(docker_client, f"{store.host}/app:1", size=6 << 20)
         reference = f"{slow.host}/app:1"
         try:
@@ -88,9 +95,9 @@ def test_credentials_come_from_the_operators_docker_config(
     monkeypatch.setenv("DOCKER_CONFIG", str(folder))
     error = refused(rig, reference)
     assert error.cause is Cause.IMAGE_UNAUTHORIZED and "docker login" in error.detail
-    docker_config(folder, guarded.host, "user", "wrong")
+    write_docker_config(folder, guarded.host, "user", "wrong")
     assert refused(rig, reference).cause is Cause.IMAGE_UNAUTHORIZED
-    docker_config(folder, guarded.host, "user", "secret")
+    write_docker_config(folder, guarded.host, "user", "secret")
     try:
         rig.start(params={"image": reference, "cmd": []})
         assert docker_client.images.get(reference)
@@ -127,12 +134,12 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
 ) -> None:
     config = tmp_path / "docker"
     monkeypatch.setenv("DOCKER_CONFIG", str(config))
-    with registry(tmp_path / "closed", auth=True) as closed:
+    with run_registry(tmp_path / "closed", auth=True) as closed:
         reference = f"{closed.host}/team/own:1"
         push(docker_client, reference, credentials=LOGIN)
         image_of = {"image": reference, "cmd": []}
         try:
-            docker_config(config, closed.host, "user", "secret")
+            write_docker_config(config, closed.host, "user", "secret")
             rig.start(params=image_of, owner_did="did:key:first")
             # Of another site: the operator's login does not count, its own does.
             stranger = {"owner_did": "did:key:stranger", "for_other_site": True}
@@ -163,7 +170,7 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
 def test_preloaded_image_runs_unless_the_pull_policy_contacts_the_registry(
     rig: Rig, docker_client: DockerClient
 ) -> None:
-    reference = f"127.0.0.1:{free_port()}/lab/tool:latest"
+    reference = f"127.0.0.1:{find_free_port()}/lab/tool:latest"
     rig.run("true")  # makes the base image
     docker_client.images.get(REFERENCE).tag(*parse_repository_tag(reference))
     try:
@@ -258,7 +265,7 @@ def foreign(reference: str, architecture: str) -> bytes:
 
 
 def test_unreachable_registry_is_a_transient_error(rig: Rig) -> None:
-    error = refused(rig, f"127.0.0.1:{free_port()}/app:1")
+    error = refused(rig, f"127.0.0.1:{find_free_port()}/app:1")
     assert (error.cause, error.transient) == (Cause.REGISTRY_UNREACHABLE, True)
 
 
@@ -266,7 +273,7 @@ def test_registry_dying_during_a_pull_is_a_transient_error(
     tmp_path: Path, docker_client: DockerClient
 ) -> None:
     notes: list[str] = []
-    with registry(tmp_path) as dying, relay(dying.port, 2 << 20) as slow:
+    with run_registry(tmp_path) as dying, run_relay(dying.port, 2 << 20) as slow:
         push(docker_client, f"{dying.host}/big:1", size=8 << 20)
 
         def progress(note: str) -> None:
@@ -327,12 +334,12 @@ def test_a_pull_that_stops_within_a_layer_can_be_cancelled(
     store: Registry, docker_client: DockerClient
 ) -> None:
     push(docker_client, f"{store.host}/stuck:1", size=8 << 20)
-    with relay(store.port, most_bytes=2 << 20) as stuck:
+    with run_relay(store.port, most_bytes=2 << 20) as stuck:
         assert hung(f"{stuck.host}/stuck:1", stuck.stalled.is_set) < HUNG_S
 
 
 def test_pull_can_be_cancelled_and_times_out(store: Registry, docker_client: DockerClient) -> None:
-    with relay(store.port, 1 << 20) as slow:
+    with run_relay(store.port, 1 << 20) as slow:
         push(docker_client, f"{store.host}/slow:1", size=8 << 20)
         notes: list[str] = []
         with pytest.raises(ExecutorError) as refusal:

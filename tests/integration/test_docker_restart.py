@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from tests.integration.docker_rig import Rig, wait_for
-from tests.support.own_engine import OwnEngine, own_engine
+from tests.support.own_engine import OwnEngine, run_own_engine
 from workers.executors.base import LABEL, Cause, ExecutionState
 from workers.executors.docker import causes
 from workers.executors.docker.launch import is_leftover_error
@@ -29,7 +29,7 @@ POLITE = {3: "service", 4: "service", 6: "task", 5: "task"}
 def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[OwnEngine]:
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
     try:
-        with own_engine(folder, live_restore=request.param == "live-restore") as made:
+        with run_own_engine(folder, live_restore=request.param == "live-restore") as made:
             monkeypatch.setenv("DOCKER_HOST", made.address)
             yield made
     finally:

@@ -14,7 +14,7 @@ from docker import DockerClient
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
-from tests.support.engine import traits, unless_podman
+from tests.support.engine import get_traits, skip_on_podman
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules.mounts import list_engine_volumes
@@ -62,7 +62,7 @@ def test_out_of_memory_is_distinguished_from_a_kill(rig: Rig, docker_client: Doc
     assert (found.cause, found.exit_code) == (Cause.KILLED, 137)
 
 
-@unless_podman("does not tell when memory ran out")
+@skip_on_podman("does not tell when memory ran out")
 def test_unhealthy_kill_during_memory_exhaustion_is_reported_as_out_of_memory(rig: Rig) -> None:
     eats = "sh -c 'x=aaaaaaaa; while true; do x=$x$x; done'"
     for before, cause in ((eats, Cause.OOM_KILLED), ("true", Cause.UNHEALTHY)):
@@ -81,7 +81,7 @@ def test_limits_labels_and_confinement_reach_the_kernel(rig: Rig, docker_client:
     assert config["Memory"] == config["MemorySwap"] == 32 << 20
     assert config["PidsLimit"] == NUMBERS.container_pids_max
     # Podman does not show the options of a log.
-    assert traits(docker_client).podman or config["LogConfig"] == {
+    assert get_traits(docker_client).podman or config["LogConfig"] == {
         "Type": "local",
         "Config": {"max-size": str(NUMBERS.log_max_bytes), "max-file": "5", "compress": "false"},
     }

@@ -11,7 +11,7 @@ from docker import DockerClient
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
-from tests.support.relay import engine_relay
+from tests.support.relay import run_engine_relay
 from tests.support.services import wait_for
 from workers.executors import usage
 from workers.executors.base import ExecutionStats
@@ -106,7 +106,7 @@ def test_hanging_engine_does_not_delay_stats_of_known_containers(
 ) -> None:
     known, unknown = rig.start("sleep", "1000"), rig.start("sleep", "1000")
     names = {key: format_container_name(rig.node, key) for key in (known, unknown)}
-    with engine_relay() as relay:
+    with run_engine_relay() as relay:
         measuring = meter.ContainerMeter(Engine(relay.environment))
         assert set(measuring.read({known: names[known]})) == {known}
         relay.silent.set()

@@ -16,8 +16,8 @@ import pytest
 from deployments.spec.ensemble.model import ExpectedResponse
 from dmsweb.launch.doctor import containers
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.test_health_asked import SERVE, asked_of
-from tests.support.own_engine import own_engine
+from tests.integration.test_health_asked import SERVE, check_health_once
+from tests.support.own_engine import run_own_engine
 from workers.executors.base import ExecutorError
 
 pytestmark = pytest.mark.xdist_group("tunnel")
@@ -26,7 +26,7 @@ ECHO = "nc -ll -p 7 -e cat & nc -ll -p 9 -e sha256sum & "
 
 @pytest.fixture(scope="module")
 def engine():
-    with own_engine(Path(tempfile.mkdtemp(prefix="dms-apart-"))) as running:
+    with run_own_engine(Path(tempfile.mkdtemp(prefix="dms-apart-"))) as running:
         yield running
 
 
@@ -51,7 +51,7 @@ def helpers(client, stopped=None):
 @pytest.fixture
 def web(rig):
     name = rig.start("sh", "-c", ECHO + SERVE, params={"environment": ["BODY=well"]})
-    wait_for(lambda: asked_of(rig, name, type="tcp", port=8080).good, "it listens")
+    wait_for(lambda: check_health_once(rig, name, type="tcp", port=8080).good, "it listens")
     return name
 
 
@@ -62,10 +62,10 @@ def tunnel(rig, name, port, address=""):
 
 
 def test_health_checks_reach_the_service_through_the_tunnel(rig, web):
-    assert asked_of(
+    assert check_health_once(
         rig, web, type="http", endpoint="/health", port=8080, response=ExpectedResponse(value="well")
     ).good
-    refused = asked_of(rig, web, type="tcp", port=8081)
+    refused = check_health_once(rig, web, type="tcp", port=8081)
     assert (refused.good, "refused" in refused.text) == (False, True)
     assert [one.execution_id for one in rig.docker.list_executions(rig.node)] == [web]
     with pytest.raises(ExecutorError, match="not an address of the allocation"):

@@ -12,7 +12,7 @@ import pytest
 
 from node.network.admission import HELLO
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = pytest.mark.xdist_group("testbed-both")
 HTTPS, LIBP2P = 8765, 9000
@@ -20,7 +20,7 @@ HTTPS, LIBP2P = 8765, 9000
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    with made("--nodes", "2", "--no-docker", "--transport", "both") as found:
+    with create_testbed("--nodes", "2", "--no-docker", "--transport", "both") as found:
         yield found
 
 

@@ -52,16 +52,16 @@ def node() -> Iterator[Node]:
 def submit(node: Node, kind: str, *words: str, count: int = 1, **changes: Any) -> Deployment:
     execution = {"execution": {"type": "process", "cmd": list(words)}} | changes
     small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "1MiB"}}
-    one = world.allocation(kind, resources=small, **execution)
-    tree = world.ensemble({f"a{number}": one for number in range(count)})
-    deployment = world.submit(node, world.make_owner(), tree)
+    one = world.make_allocation(kind, resources=small, **execution)
+    tree = world.make_ensemble({f"a{number}": one for number in range(count)})
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment
 
 
 def started(node: Node, kind: str, *words: str) -> Allocation:
     row = submit(node, kind, *words).allocations.get()
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     return row
 
@@ -78,7 +78,7 @@ def text(row: Allocation, stopped: Callable[[], bool] = lambda: False, **how: An
 def test_unexpected_start_error_fails_the_allocation_with_its_reason(node: Node) -> None:
     row = submit(node, "task", "true").allocations.get()
     Allocation.objects.filter(pk=row.pk).update(granted={"cpu": "?"})
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "start_failed")
     assert row.detail.startswith("the node could not prepare the allocation; ")
@@ -87,10 +87,14 @@ def test_unexpected_start_error_fails_the_allocation_with_its_reason(node: Node)
 
 
 def test_unreadable_deployment_does_not_block_others(node: Node) -> None:
-    broken = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    broken = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
     broken.versions.update(ensemble={"V1": {"allocations": 1}})
-    good = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
-    run.take_up(node)
+    good = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
+    run.resume_work(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}
     broken.refresh_from_db()
     assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its ensemble cannot be read")
@@ -104,7 +108,7 @@ def test_running_allocation_with_an_unreadable_version_continues_and_can_be_stop
     with pytest.raises(ValueError, match="not a V1 ensemble"):
         deployment_advance(row.deployment_id)
     Deployment.objects.update(desired="stop")
-    run.take_up(node)
+    run.resume_work(node)
     assert status_of(row) == states.COMPLETED
 
 
@@ -114,8 +118,8 @@ def test_sweep_skips_steadily_running_deployments(node: Node) -> None:
     assert list_advanceable_deployments(node, timezone.now()) == []
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     assert list_advanceable_deployments(node, timezone.now()) == [row.deployment_id]
-    run.take_up(node)
-    run.take_up(node)
+    run.resume_work(node)
+    run.resume_work(node)
     assert status_of(row) == states.COMPLETED
     assert list_advanceable_deployments(node, timezone.now()) == []
 
@@ -124,7 +128,7 @@ def test_allocation_past_its_deadline_is_not_started(node: Node) -> None:
     deployment = submit(node, "service", "sleep", "600")
     late = timezone.now() - timedelta(seconds=1)
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=late)
-    run.take_up(node)
+    run.resume_work(node)
     assert status_of(deployment) == states.FAILED
     assert not deployment.events.filter(text__contains="a0 started").exists()
     assert deployment.allocations.get().status == "terminated"
@@ -144,7 +148,7 @@ def test_node_is_woken_once_to_stop_the_allocations_of_a_deployment(
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     for row in deployment.allocations.all():
         deployment_advance(deployment.pk)
-        run.allocation_stop(row.pk)
+        run.stop_allocation(row.pk)
     assert status_of(deployment) == states.COMPLETED
     assert woken == [deployment.pk]
 
@@ -157,13 +161,13 @@ def test_pending_allocation_can_be_stopped_without_its_engine(
     docker = {"type": "docker", "image": "alpine:3", "cmd": ["true"]}
     deployment = submit(node, "service", executor="docker", execution=docker)
     row = deployment.allocations.get()
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     assert row.status == "pending"
     assert row.progress.startswith("waiting: ")
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
-    run.allocation_stop(row.pk)
+    run.stop_allocation(row.pk)
     assert status_of(deployment) == states.COMPLETED
     registry._executors_by_process.clear()
 
@@ -176,13 +180,13 @@ def test_restart_waits_for_a_port_that_is_in_use(node: Node, monkeypatch: pytest
         raise ExecutorError(Cause.START_FAILED, "a port is already in use", transient=True)
 
     request_attempt_restart(row, "asked for")
-    run.allocation_stop(row.pk)
+    run.stop_allocation(row.pk)
     with monkeypatch.context() as patched:
         patched.setattr(executor, "start", refuse_port)
-        run.take_up(node)
+        run.resume_work(node)
     row.refresh_from_db()
     assert (row.status, row.progress) == ("pending", "waiting: a port is already in use")
-    run.take_up(node)
+    run.resume_work(node)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 2)
 
@@ -199,10 +203,10 @@ def test_stop_that_waits_for_the_engine_shows_that_as_progress(
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     with monkeypatch.context() as patched:
         patched.setattr(executor, "stop", away)
-        run.take_up(node)
+        run.resume_work(node)
     row.refresh_from_db()
     assert (row.status, row.progress) == ("running", "waiting: the engine is away")
-    run.take_up(node)
+    run.resume_work(node)
     assert status_of(row) == states.COMPLETED
 
 
@@ -210,7 +214,7 @@ def test_an_ended_allocation_leaves_no_folder(node: Node) -> None:
     row = started(node, "task", "true")
 
     def ended() -> bool:
-        run.collect(row.execution_id)
+        run.collect_execution(row.execution_id)
         return status_of(row) == states.COMPLETED
 
     wait_for(ended, what="its end")
@@ -247,7 +251,7 @@ def test_allocation_that_exceeds_its_disk_limit_is_ended(node: Node) -> None:
     # The sandbox may be ended for it before the script is done.
     wait_for(lambda: executor.measure_disk_usage(row.execution_id) > 1 << 20, what="its writing")
     enforce_disk_limit(Allocation.objects.get(pk=row.pk))
-    run.collect(row.execution_id)
+    run.collect_execution(row.execution_id)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "disk_limit")
     assert "disk limit" in Deployment.objects.get(pk=row.deployment_id).reason
@@ -278,7 +282,7 @@ def test_stored_log_is_not_overwritten_when_the_execution_is_gone(
         store_attempt_log(row)
     assert (get_allocation_log_folder(row) / "stdout.log").read_bytes() == b"kept\n"
     executor.remove(row.execution_id)
-    run.collect(row.execution_id)
+    run.collect_execution(row.execution_id)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "gone")
     assert text(row) == b"kept\n"
@@ -296,7 +300,7 @@ def test_reader_arriving_just_after_removal_gets_the_stored_log(
         with monkeypatch.context() as patched:
             patched.setattr(executor, "read_log_pieces", real)
             Allocation.objects.filter(pk=row.pk).update(desired="stop")
-            run.allocation_stop(row.pk)
+            run.stop_allocation(row.pk)
         raise ExecutorError(Cause.GONE, "removed")
         yield []
 
@@ -311,11 +315,11 @@ def test_a_follower_waits_for_the_start(node: Node) -> None:
     def asked() -> bool:
         waited.append(1)
         if len(waited) == 2:
-            run.allocation_start(row.pk)
+            run.start_allocation(row.pk)
         row.refresh_from_db(fields=["execution_id"])
         if row.execution_id:
             # The start does not look at the end; here no sweep of a worker does either.
-            run.collect(row.execution_id)
+            run.collect_execution(row.execution_id)
         return False
 
     assert text(row, follow=True, stopped=asked) == b"late\n"
@@ -335,7 +339,7 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
     monkeypatch.setattr(advancing, "deployment_advance", look)
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     deployment_advance(row.deployment_id)
-    run.allocation_stop(row.pk)
+    run.stop_allocation(row.pk)
     assert seen == [ExecutionState.GONE]
     assert status_of(row) == states.COMPLETED
 
@@ -359,13 +363,13 @@ def test_listed_exit_is_collected_without_inspecting_running_executions(
 
 def test_an_attempt_that_runs_too_long_is_ended_with_its_reason(node: Node) -> None:
     row = submit(node, "task", "sleep", "600", max_runtime="1s").allocations.get()
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     assert row.status == "running"
 
     def over() -> bool:
-        run.take_up(node)
-        run.collect(row.execution_id)
+        run.resume_work(node)
+        run.collect_execution(row.execution_id)
         row.refresh_from_db()
         return row.status != "running"
 

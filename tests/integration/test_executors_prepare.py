@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from tests.integration.docker_registry import registry
+from tests.integration.docker_registry import run_registry
 from tests.integration.docker_rig import Rig
 from tests.integration.process_site import Bench, process_bench
 from tests.integration.vm_rig import MIB, VmRig
@@ -117,7 +117,7 @@ def test_a_container_that_can_run_is_prepared(
 def test_only_the_prepared_attempt_starts_without_its_registry(
     rig: Rig, image: str, docker_client: DockerClient, tmp_path: Path
 ) -> None:
-    with registry(tmp_path) as store:
+    with run_registry(tmp_path) as store:
         name = f"{store.host}/app:1"
         docker_client.api.tag(image, name)
         docker_client.images.push(name)

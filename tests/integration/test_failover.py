@@ -15,12 +15,12 @@ from redis import Redis
 from dmsweb import settings
 from dmsweb.launch.hosts.elector import END_FORMER
 from dmsweb.sockets.layer import ChannelLayer
-from tests.support.services import free_port, postgres_cluster, redis_server
+from tests.support.services import find_free_port, run_postgres, run_redis
 
 
 @pytest.fixture(scope="module")
 def url():
-    with postgres_cluster(port=free_port()) as address:
+    with run_postgres(port=find_free_port()) as address:
         yield address
 
 
@@ -58,7 +58,7 @@ def test_a_former_leader_loses_its_sessions_and_gets_no_new_ones(url, monkeypatc
 
 
 def test_a_subscription_whose_socket_has_timed_out_connects_again(tmp_path):
-    port = free_port()
+    port = find_free_port()
 
     async def heard():
         layer = ChannelLayer(f"redis://127.0.0.1:{port}/0", "test")
@@ -73,7 +73,7 @@ def test_a_subscription_whose_socket_has_timed_out_connects_again(tmp_path):
         await layer.flush()
         return receiving.result()
 
-    with redis_server(tmp_path) as url, Redis.from_url(url) as control:
+    with run_redis(tmp_path) as url, Redis.from_url(url) as control:
         control.config_set("bind", "127.0.0.1")
         control.config_set("port", port)
         assert asyncio.run(heard()) == {"type": "changed"}

@@ -14,11 +14,11 @@ import pytest
 from dmsweb.testbed.shell import run_program
 from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
-from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, dialling
+from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, make_dial_command
 from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
-from tests.support.world import world
+from tests.support.world import create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.firewall.firewall import FirewallFindings
 
@@ -28,7 +28,7 @@ TARGETS = {"router": "192.0.2.1", "private": "10.9.8.7", "internet": "198.51.100
 @contextmanager
 def cabled(engine: NewerEngine) -> Iterator[None]:
     """Connect the engine's namespace to one that serves at all TARGETS, and enter it."""
-    with world("", engines=False) as made:
+    with create_machines("", engines=False) as made:
         outside = made.machines[0].inside
         outside.run(
             "ip", "link", "add", "cable", "type", "veth", "peer", "name", "up0", "netns", str(engine.pid)
@@ -57,7 +57,7 @@ def test_firewall_verification_passes_on_newer_engines(name: str, tmp_path: Path
             (SEALED, {"mate"}),
             (OPEN, set(targets)),
         ):
-            assert set(node.run(*dialling(targets), egress=egress)[1].splitlines()) == reached
+            assert set(node.run(*make_dial_command(targets), egress=egress)[1].splitlines()) == reached
             assert node.docker.firewall.reconcile(dict) == FirewallFindings()
         client = docker.DockerClient(base_url=engine.address)
         for execution in node.docker.list_executions(node.node):

@@ -12,11 +12,11 @@ from unittest import mock
 
 import pytest
 
-from tests.integration.test_across import WEB, deploy, peer_of, shut, written
+from tests.integration.test_across import WEB, deploy, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
-from tests.support.releases import V0_2, source_of
+from tests.support.releases import V0_2, get_release_source
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("firewall-rules"), pytest.mark.timeout(900)]
 # In the range of public ports, so that only its address keeps a guest's variable from opening it.
@@ -36,7 +36,7 @@ type filter hook input priority 0; iif lo ip daddr != 127.0.0.0/8 tcp dport 6100
 def two_sites(*options: str) -> Iterator[Bed]:
     with (
         mock.patch.dict(os.environ, DMS_FIREWALL_RETRY_S="10"),
-        made("--nodes", "2", "--lans", *options) as found,
+        create_testbed("--nodes", "2", "--lans", *options) as found,
         Namespace(f"{found.sites[1].netns}-lan").serving("printer", PORT),
         Namespace(found.plan.hub).serving("internet", PORT),
     ):
@@ -55,7 +55,7 @@ def on(*places: tuple[str, BedSite], variables: tuple[str, ...] = (), **root: An
     nodes = {
         f"at-{name}": {
             "allocations": [name],
-            "peer": peer_of(site),
+            "peer": get_peer_id(site),
             "ports": [{"public": 0, "private": 80, "allocation": name}],
         }
         for name, site in places
@@ -88,9 +88,9 @@ def firewall_becomes(site: BedSite, **wanted: Any) -> None:
 
 
 def test_guest_from_before_the_upgrade_is_reported_as_uncovered_until_restarted(tmp_path: Path) -> None:
-    with two_sites("--release", f"{source_of(V0_2)}:1") as older:
+    with two_sites("--release", f"{get_release_source(V0_2)}:1") as older:
         guest, host = older.sites
-        key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
+        key = deploy(guest, write_ensemble(tmp_path, on(("web", host))))["id"]
         older.upgrade(host)
         firewall_becomes(host, State="holds", Uncovered=[key])
         assert doctor(host) == f"it does not cover {key[:8]}"
@@ -103,44 +103,46 @@ def test_guest_from_before_the_upgrade_is_reported_as_uncovered_until_restarted(
 
 def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Bed, tmp_path: Path) -> None:
     guest, host = bed.sites
-    other = deploy(host, written(tmp_path, on(("web", host), metadata={"name": "other"})))
+    other = deploy(host, write_ensemble(tmp_path, on(("web", host), metadata={"name": "other"})))
     port = host.json("show", other["id"])["allocations"][0]["ports"][0]["public"]
     theirs = f"{host.address}:{port}"
     forged = (f"DMS_OTHER_HOST={host.address}", f"DMS_OTHER_PORT_80={port}")
     forged += (f"DMS_NAS_HOST={ROUTER}", f"DMS_NAS_PORT_80={PORT}")
-    key = deploy(guest, written(tmp_path, on(("web", host), ("db", guest), variables=forged)))["id"]
+    key = deploy(guest, write_ensemble(tmp_path, on(("web", host), ("db", guest), variables=forged)))["id"]
     becomes(host, other["id"], {theirs: True, PRINTER: True})
     becomes(guest, key, {"$DMS_DB_HOST:$DMS_DB_PORT_80": True, "$DMS_WEB_HOST:$DMS_WEB_PORT_80": True})
     assert [reaches(guest, key, theirs), reaches(guest, key, PRINTER)] == [False, False]
-    shut(guest, key)
-    shut(host, other["id"])
+    shut_down(guest, key)
+    shut_down(host, other["id"])
 
 
 def test_variables_of_a_closed_port_point_to_the_private_network(bed: Bed, tmp_path: Path) -> None:
     guest, host = bed.sites
     ensemble = on(("web", host), ("db", guest))
     ensemble["nodes"]["at-db"]["ports"][0]["public"] = 8099
-    key = deploy(guest, written(tmp_path, ensemble))["id"]
+    key = deploy(guest, write_ensemble(tmp_path, ensemble))["id"]
     becomes(guest, key, {"$DMS_DB_HOST:$DMS_DB_PORT_80": True, f"{guest.address}:8099": False})
-    shut(guest, key)
+    shut_down(guest, key)
 
 
 def test_update_of_an_own_deployment_closes_and_reopens_egress(bed: Bed, tmp_path: Path) -> None:
     host, named = bed.sites[1], {"name": "closing"}
-    key = deploy(host, written(tmp_path, on(("web", host), metadata=named)))["id"]
+    key = deploy(host, write_ensemble(tmp_path, on(("web", host), metadata=named)))["id"]
     assert reaches(host, key, INTERNET)
-    host.cli("apply", "-f", written(tmp_path, on(("web", host), metadata=named, egress="none")), "--wait")
+    host.cli(
+        "apply", "-f", write_ensemble(tmp_path, on(("web", host), metadata=named, egress="none")), "--wait"
+    )
     assert [reaches(host, key, INTERNET), reaches(host, key, PRINTER)] == [False, False]
-    host.cli("apply", "-f", written(tmp_path, on(("web", host), metadata=named)), "--wait")
+    host.cli("apply", "-f", write_ensemble(tmp_path, on(("web", host), metadata=named)), "--wait")
     becomes(host, key, {INTERNET: True, PRINTER: True})
-    shut(host, key)
+    shut_down(host, key)
 
 
 def test_node_with_failed_verification_declines_guests_until_its_owner_accepts_the_risk(
     bed: Bed, tmp_path: Path
 ) -> None:
     guest, host = bed.sites
-    machine, file = Namespace(host.netns), written(tmp_path, on(("web", host)))
+    machine, file = Namespace(host.netns), write_ensemble(tmp_path, on(("web", host)))
     machine.run("nft", "-f", "-", stdin=IN_THE_WAY)
     bed.cli("kill", host.name)
     bed.cli("start", host.name)

@@ -29,11 +29,11 @@ from tests.integration.firewall_rig import (
     GUEST,
     OPEN,
     GuardedRig,
-    dialling,
+    create_place,
     kernel_without_inet_fib,
+    make_dial_command,
     node,
     place,
-    placed,
 )
 from tests.integration.vm_rig import VmRig
 from tests.support.namespaces import MOCK_PORT
@@ -100,7 +100,7 @@ def test_builds_hooks_scripts_and_commands_are_firewalled_from_the_first_packet(
     node: GuardedRig, egress: Egress, tmp_path: Path
 ) -> None:
     def dial(who: str) -> list[str]:
-        return dialling({f"{who}: {name}": address for name, address in node.place.targets.items()})
+        return make_dial_command({f"{who}: {name}": address for name, address in node.place.targets.items()})
 
     build = Build(node, tmp_path)
     (build.top / "dial").write_text(join(dial("build")))
@@ -124,7 +124,7 @@ def test_virtual_machine_is_firewalled(node: GuardedRig, egress: Egress, guest_f
     name = rig.vm.start(replace(rig.machine(), egress=egress)).execution_id
     wait_for(lambda: "guest is up" in rig.log(name), "the guest", 150)
     # An emulated processor is slow.
-    command = [word.replace("timeout 3", "timeout 20") for word in dialling(node.place.targets)]
+    command = [word.replace("timeout 3", "timeout 20") for word in make_dial_command(node.place.targets)]
     assert set(rig.inside(name, *command)[0].splitlines()) == expected(node, egress)
 
 
@@ -270,7 +270,7 @@ def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fai
 def test_the_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all_rules(
     tmp_path: Path,
 ) -> None:
-    with placed() as own:
+    with create_place() as own:
         machine, node = own.machine, GuardedRig(tmp_path, own)
 
         def by_hand(execution_id: str) -> set[str]:

@@ -9,14 +9,14 @@ import docker
 import pytest
 
 from dmsweb.testbed.engine import NETWORK, repair_network_store
-from tests.support.own_engine import own_engine
+from tests.support.own_engine import run_own_engine
 
 
 @pytest.mark.xdist_group("own-engine")
 def test_an_engine_killed_within_the_removal_of_a_network_starts_again() -> None:
     # The names of its sockets have a hundred characters at most.
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
-    with own_engine(folder) as engine:
+    with run_own_engine(folder) as engine:
         client = docker.DockerClient(base_url=engine.address)
         client.networks.create("half")
         client.networks.create("whole")

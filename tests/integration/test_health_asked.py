@@ -28,7 +28,9 @@ OK = "HTTP/1.1 200 OK\\r\\n"
 TRICK = 'printf %s "$ANSWER" > /tmp/answer; chmod 755 /tmp/answer; exec nc -ll -p 8080 -e sh /tmp/answer'
 
 
-def asked_of(rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: Any) -> HealthCheckResult:
+def check_health_once(
+    rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: Any
+) -> HealthCheckResult:
     """Ask the container once."""
     spec = HealthcheckSpec(**check)
     address = rig.docker.inspect(execution_id).priv_addr
@@ -40,7 +42,7 @@ def asked_of(rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: A
 def tricky(rig: Rig, answer: str) -> str:
     """Start a container that answers every connection on 8080 with the output of `answer`, a shell script."""
     name = rig.start("sh", "-c", TRICK, params={"environment": [f"ANSWER={answer}"]})
-    wait_for(lambda: asked_of(rig, name, type="tcp", port=8080).good, "it listens")
+    wait_for(lambda: check_health_once(rig, name, type="tcp", port=8080).good, "it listens")
     return name
 
 
@@ -48,15 +50,15 @@ def tricky(rig: Rig, answer: str) -> str:
 def web(rig: Rig) -> str:
     """A container that serves /health with the body `all is well` on port 8080."""
     name = rig.start("sh", "-c", SERVE, params={"environment": ["BODY=all is well"]})
-    wait_for(lambda: asked_of(rig, name, type="tcp", port=8080).good, "it listens")
+    wait_for(lambda: check_health_once(rig, name, type="tcp", port=8080).good, "it listens")
     return name
 
 
 def test_http_check_judges_status_and_body(rig: Rig, web: str) -> None:
-    found = asked_of(rig, web, type="http", endpoint="/health", port=8080)
+    found = check_health_once(rig, web, type="http", endpoint="/health", port=8080)
     assert found.good is True
     assert found.text.startswith("GET /health -> 200 after ")
-    found = asked_of(
+    found = check_health_once(
         rig,
         web,
         type="http",
@@ -64,17 +66,17 @@ def test_http_check_judges_status_and_body(rig: Rig, web: str) -> None:
         response=ExpectedResponse(value="all is well"),
     )
     assert found.good is True
-    found = asked_of(rig, web, type="http", endpoint="http://web:8080/nothing")
+    found = check_health_once(rig, web, type="http", endpoint="http://web:8080/nothing")
     assert (found.good, found.text.split(" after ")[0]) == (False, "GET /nothing -> 404")
-    assert asked_of(rig, web, type="http", endpoint="/nothing", port=8080, status="404").good is True
-    found = asked_of(
+    assert check_health_once(rig, web, type="http", endpoint="/nothing", port=8080, status="404").good is True
+    found = check_health_once(
         rig, web, type="http", endpoint="/health", port=8080, response=ExpectedResponse(value="all")
     )
     assert found.good is False
     assert '"all is well" is not "all"' in found.text
     contains: dict[str, Any] = {"response": ExpectedResponse("contains", "is we")}
-    assert asked_of(rig, web, type="http", endpoint="/health", port=8080, **contains).good is True
-    found = asked_of(rig, web, type="http", endpoint="/health", port=8081)
+    assert check_health_once(rig, web, type="http", endpoint="/health", port=8080, **contains).good is True
+    found = check_health_once(rig, web, type="http", endpoint="/health", port=8081)
     assert (found.good, "refused" in found.text) == (False, True)
 
 
@@ -89,37 +91,46 @@ def test_check_reports_a_service_that_listens_only_on_loopback(
         elsewhere = replace(rig.docker.inspect(name), pid=os.getpid())
         monkeypatch.setattr(rig.docker, "inspect", lambda _: elsewhere)
     told = "port 8080 listens only on 127.0.0.1 inside its container; let the program listen on 0.0.0.0"
-    wait_for(lambda: told in asked_of(rig, name, type="http", endpoint="http://web:8080/").text, "it is told")
-    assert "listens only" not in asked_of(rig, name, type="tcp", port=8081).text
+    wait_for(
+        lambda: told in check_health_once(rig, name, type="http", endpoint="http://web:8080/").text,
+        "it is told",
+    )
+    assert "listens only" not in check_health_once(rig, name, type="tcp", port=8081).text
 
 
 def test_command_check_judges_exit_code_and_output(rig: Rig, web: str) -> None:
     words = ("sh", "-c", "wget -q -O - http://127.0.0.1:8080/health; echo aside >&2")
-    found = asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="is well"))
+    found = check_health_once(
+        rig, web, type="command", exec=words, response=ExpectedResponse(value="is well")
+    )
     assert (found.good, found.text.split(" after ")[0]) == (True, "exit code 0")
     assert (
-        asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="aside")).good is True
+        check_health_once(rig, web, type="command", exec=words, response=ExpectedResponse(value="aside")).good
+        is True
     )
-    found = asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="ill"))
+    found = check_health_once(rig, web, type="command", exec=words, response=ExpectedResponse(value="ill"))
     assert found.good is False
     assert 'does not contain "ill"' in found.text
-    found = asked_of(rig, web, type="command", exec=("sh", "-c", "echo no good; exit 3"))
+    found = check_health_once(rig, web, type="command", exec=("sh", "-c", "echo no good; exit 3"))
     assert found.good is False
     assert "exit code 3" in found.text and "no good" in found.text
-    assert asked_of(rig, web, type="command", exec=("no-such-program",)).good is False
+    assert check_health_once(rig, web, type="command", exec=("no-such-program",)).good is False
 
 
 def test_tcp_check_judges_connection_and_response(rig: Rig) -> None:
     name = tricky(rig, "echo 220 hello")
-    assert asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="220 ")).good is True
-    found = asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="250 "))
+    assert (
+        check_health_once(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="220 ")).good
+        is True
+    )
+    found = check_health_once(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="250 "))
     assert (found.good, '"220 hello" does not contain "250"' in found.text) == (False, True)
-    assert asked_of(rig, name, type="tcp", port=9).good is False
+    assert check_health_once(rig, name, type="tcp", port=9).good is False
 
 
 def test_hanging_check_command_is_killed_with_its_children(rig: Rig, web: str) -> None:
     line = ("sh", "-c", "sleep 4321 & sleep 4322")
-    found = asked_of(rig, web, timeout_s=1.0, type="command", exec=line)
+    found = check_health_once(rig, web, timeout_s=1.0, type="command", exec=line)
     assert found.good is False
     assert "no answer within 1000 ms" in found.text
 
@@ -162,10 +173,10 @@ def test_redirect_to_another_host_is_not_followed(rig: Rig) -> None:
             f"HTTP/1.1 302 Found\\r\\nLocation: http://172.17.0.1:{port}/\\r\\nContent-Length: 0\\r\\n\\r\\n"
         )
         name = tricky(rig, f"printf '{head}'")
-        found = asked_of(rig, name, type="http", endpoint="/", port=8080)
+        found = check_health_once(rig, name, type="http", endpoint="/", port=8080)
         assert found.good is False
         assert "302" in found.text and "not followed" in found.text
-        assert asked_of(rig, name, type="http", endpoint="/", port=8080, status="3xx").good is True
+        assert check_health_once(rig, name, type="http", endpoint="/", port=8080, status="3xx").good is True
         with pytest.raises(BlockingIOError):
             elsewhere.accept()
 
@@ -183,7 +194,9 @@ def test_redirect_to_another_host_is_not_followed(rig: Rig) -> None:
 )
 def test_endless_http_response_is_bounded(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
-    found = asked_of(rig, name, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok"))
+    found = check_health_once(
+        rig, name, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok")
+    )
     assert found.good is False
     assert len(found.text) < 400
 
@@ -200,7 +213,7 @@ def test_endless_http_response_is_bounded(rig: Rig, answer: str) -> None:
 def test_slow_response_times_out(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
     began = time.monotonic()
-    found = asked_of(
+    found = check_health_once(
         rig, name, timeout_s=1.5, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok")
     )
     assert found.good is False
@@ -210,7 +223,7 @@ def test_slow_response_times_out(rig: Rig, answer: str) -> None:
 
 def test_checks_connect_only_to_the_allocation_itself(rig: Rig, web: str) -> None:
     host = "http://10.1.2.3:8080/health"
-    found = asked_of(rig, web, type="http", endpoint=host)
+    found = check_health_once(rig, web, type="http", endpoint=host)
     assert (found.good, "not the allocation itself" in found.text) == (False, True)
     for address in ("127.0.0.1", "169.254.169.254", "192.0.2.1", "0.0.0.0", "", "::1", "224.0.0.1"):
         spec = HealthcheckSpec("tcp", port=22)
@@ -227,7 +240,7 @@ def test_ended_container_gives_no_health_verdict(rig: Rig, web: str) -> None:
     rig.docker.kill(web, Cause.UNHEALTHY, "3 failures in a row")
     ended = rig.ended(web)
     assert (ended.cause, ended.detail) == (Cause.UNHEALTHY, "3 failures in a row")
-    assert asked_of(rig, web, type="command", exec=("true",)).good is None
+    assert check_health_once(rig, web, type="command", exec=("true",)).good is None
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from docker import DockerClient
 
 from deployments.models import Deployment
 from deployments.rules import states
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.unit.deployments import world
 from workers.executors.base import ExecutionState
 from workers.executors.docker.rules.container import format_container_name
@@ -25,17 +25,17 @@ def http(**more: Any) -> dict[str, Any]:
     return {"type": "http", "endpoint": "/health", "port": 8080, "interval": "1s"} | more
 
 
-def test_dependent_starts_only_when_its_dependency_is_healthy(site: Site) -> None:
+def test_dependent_starts_only_when_its_dependency_is_healthy(site: SteppedSite) -> None:
     deployment = site.deploy(
         {
-            "db": container(
+            "db": make_container(
                 "sh", "-c", SERVE, healthcheck=http(start_period="10m", response={"value": "ok"})
             ),
-            "app": container("sleep", "600", depends_on=["db"]),
+            "app": make_container("sleep", "600", depends_on=["db"]),
         }
     )
-    site.until(lambda: "404" in row(deployment, "db").health_detail, "a first answer")
-    db, app = row(deployment, "db"), row(deployment, "app")
+    site.until(lambda: "404" in get_allocation(deployment, "db").health_detail, "a first answer")
+    db, app = get_allocation(deployment, "db"), get_allocation(deployment, "app")
     assert (db.status, db.health, app.status, bool(app.execution_id)) == (
         "running",
         "starting",
@@ -49,7 +49,7 @@ def test_dependent_starts_only_when_its_dependency_is_healthy(site: Site) -> Non
         db.execution_id, ["sh", "-c", "echo ok > /tmp/w/health"], timeout_s=60, max_bytes=99
     )
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")
-    db, app = row(deployment, "db"), row(deployment, "app")
+    db, app = get_allocation(deployment, "db"), get_allocation(deployment, "app")
     assert (db.health, app.health, app.status) == ("healthy", "", "running")
     assert db.health_detail.startswith("GET /health -> 200 after ")
     healthy = deployment.events.get(kind="health", allocation=db)
@@ -57,7 +57,7 @@ def test_dependent_starts_only_when_its_dependency_is_healthy(site: Site) -> Non
     assert app.started_at is not None and app.started_at > healthy.at
 
 
-def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: Site) -> None:
+def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: SteppedSite) -> None:
     check = {
         "type": "command",
         "exec": ["sleep", "600"],
@@ -65,9 +65,9 @@ def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: Site) -> No
         "timeout": "500ms",
         "retries": 2,
     }
-    deployment = site.deploy({"web": container("sleep", "600", healthcheck=check)})
-    site.until(lambda: row(deployment, "web").status == "failed", "it failed")
-    web = row(deployment, "web")
+    deployment = site.deploy({"web": make_container("sleep", "600", healthcheck=check)})
+    site.until(lambda: get_allocation(deployment, "web").status == "failed", "it failed")
+    web = get_allocation(deployment, "web")
     assert (web.reason, web.health, web.health_failures) == ("unhealthy", "unhealthy", 2)
     assert "2 failures in a row; command sleep 600 -> no answer within 500 ms" in web.detail
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.FAILED, "Failed")
@@ -77,28 +77,28 @@ def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: Site) -> No
     assert site.docker.inspect(web.execution_id).state == ExecutionState.GONE
 
 
-def test_service_that_fails_checks_after_being_healthy_is_ended(site: Site) -> None:
+def test_service_that_fails_checks_after_being_healthy_is_ended(site: SteppedSite) -> None:
     check = {"type": "tcp", "port": 8080, "interval": "500ms", "retries": 2, "start_period": "30s"}
     line = "httpd -f -p 8080 -h /tmp & echo $! > /tmp/pid; exec sleep 600"
-    deployment = site.deploy({"web": container("sh", "-c", line, healthcheck=check)})
+    deployment = site.deploy({"web": make_container("sh", "-c", line, healthcheck=check)})
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")
-    web = row(deployment, "web")
+    web = get_allocation(deployment, "web")
     assert web.health == "healthy"
     site.docker.run_inside(web.execution_id, ["sh", "-c", "kill $(cat /tmp/pid)"], timeout_s=60, max_bytes=99)
-    site.until(lambda: row(deployment, "web").status == "failed", "it failed")
-    web = row(deployment, "web")
+    site.until(lambda: get_allocation(deployment, "web").status == "failed", "it failed")
+    web = get_allocation(deployment, "web")
     assert web.reason == "unhealthy"
     assert "tcp 8080 -> Connection refused" in web.detail
 
 
-def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: Site) -> None:
+def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: SteppedSite) -> None:
     deployment = site.deploy(
         {
-            "db": container("sh", "-c", SERVE, healthcheck=http(start_period="10m")),
-            "app": container("true", kind="task", depends_on=["db"]),
+            "db": make_container("sh", "-c", SERVE, healthcheck=http(start_period="10m")),
+            "app": make_container("true", kind="task", depends_on=["db"]),
         }
     )
-    site.until(lambda: "404" in row(deployment, "db").health_detail, "a first answer")
+    site.until(lambda: "404" in get_allocation(deployment, "db").health_detail, "a first answer")
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=deployment.created_at)
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.FAILED, "Failed")
     deployment.refresh_from_db()
@@ -106,26 +106,28 @@ def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: Si
     assert deployment.reasons[0]["check"] == "health"
 
 
-def test_health_gating_applies_to_tasks_and_sandboxes(site: Site) -> None:
+def test_health_gating_applies_to_tasks_and_sandboxes(site: SteppedSite) -> None:
     check = {"type": "command", "exec": ["cat", "done"], "interval": "500ms", "start_period": "10m"}
     deployment = site.deploy(
         {
-            "first": world.allocation(
+            "first": world.make_allocation(
                 "task",
                 execution={"type": "process", "cmd": ["sh", "-c", "sleep 2; echo x > done; exec sleep 600"]},
                 healthcheck=check,
             ),
-            "second": world.allocation("task", depends_on=["first"]),
+            "second": world.make_allocation("task", depends_on=["first"]),
         }
     )
-    site.until(lambda: row(deployment, "first").health_detail != "", "a first answer")
-    site.until(lambda: row(deployment, "second").status == "completed", "the second task ran")
-    assert row(deployment, "first").health == "healthy"
+    site.until(lambda: get_allocation(deployment, "first").health_detail != "", "a first answer")
+    site.until(lambda: get_allocation(deployment, "second").status == "completed", "the second task ran")
+    assert get_allocation(deployment, "first").health == "healthy"
     for execution in site.executors["process"].list_executions(site.node.identity.did):
         site.executors["process"].remove(execution.execution_id)
 
 
-def test_image_healthcheck_is_used_if_the_ensemble_has_none(site: Site, docker_client: DockerClient) -> None:
+def test_image_healthcheck_is_used_if_the_ensemble_has_none(
+    site: SteppedSite, docker_client: DockerClient
+) -> None:
     repository = f"dms-test/{uuid.uuid4().hex}"
     base = docker_client.containers.create(REFERENCE)
     check = "HEALTHCHECK --interval=500ms --retries=2 CMD cat /tmp/well"
@@ -133,20 +135,24 @@ def test_image_healthcheck_is_used_if_the_ensemble_has_none(site: Site, docker_c
     base.remove()
 
     def service(**more: Any) -> dict[str, Any]:
-        made = container("sleep", "600", **more)
+        made = make_container("sleep", "600", **more)
         return made | {"execution": made["execution"] | {"image": f"{repository}:1"}}
 
     try:
         deployment = site.deploy(
             {
                 "db": service(),
-                "app": container("sleep", "600", depends_on=["db"]),
+                "app": make_container("sleep", "600", depends_on=["db"]),
                 "off": service(healthcheck={"type": "none"}),
             }
         )
-        site.until(lambda: row(deployment, "db").health == "unhealthy", "unhealthy")
-        db, app = row(deployment, "db"), row(deployment, "app")
-        assert (db.status, bool(app.execution_id), row(deployment, "off").health) == ("running", False, "")
+        site.until(lambda: get_allocation(deployment, "db").health == "unhealthy", "unhealthy")
+        db, app = get_allocation(deployment, "db"), get_allocation(deployment, "app")
+        assert (db.status, bool(app.execution_id), get_allocation(deployment, "off").health) == (
+            "running",
+            False,
+            "",
+        )
         assert db.health_detail.startswith("exit code 1 after ")
         site.docker.run_inside(db.execution_id, ["touch", "/tmp/well"], timeout_s=60, max_bytes=99)
         site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")

@@ -24,7 +24,7 @@ from deployments.storage.files.services import load_recorded_results
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
-from tests.integration.test_reconcile import ended, eventually
+from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutionState, ExecutorError
@@ -50,18 +50,18 @@ def started(node: Node, executor: str, owner: Identity | None = None) -> Allocat
     if executor == "docker":
         execution |= {"image": REFERENCE}
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.allocation(
+    one = world.make_allocation(
         "task", resources=resources, executor=executor, execution=execution, results=["/work/out"]
     )
-    deployment = world.submit(node, owner or world.make_owner(), world.ensemble({"one": one}))
+    deployment = world.submit_ensemble(node, owner or world.make_owner(), world.make_ensemble({"one": one}))
     deployment_advance(deployment.pk)
-    run.allocation_start(deployment.allocations.get().pk)
+    run.start_allocation(deployment.allocations.get().pk)
     return deployment.allocations.get()
 
 
 def finished(node: Node, executor: str, owner: Identity | None = None) -> Allocation:
     row = started(node, executor, owner)
-    eventually(lambda: ended(row), "the task ended")
+    wait_until(lambda: has_ended(row), "the task ended")
     return row
 
 
@@ -94,11 +94,11 @@ def test_oversized_results_can_be_copied_until_they_expire(node: Node, executor:
     listed = get_allocation_executor(row).list_executions(node.identity.did)
     slow.close()
     assert [one.state for one in listed] == [ExecutionState.EXITED]
-    run.compare(node)
+    run.reconcile_executions(node)
     assert copied(row) == (WHOLE, 0)
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
-    run.compare(node)
+    run.reconcile_executions(node)
     assert not stays(row) and load_recorded_results(row).retained_paths == []
     assert ledger(node).kept_containers.disk_bytes == 0
     assert copied(row) == ({"out": 0, "out/small": 6}, 1)
@@ -118,7 +118,7 @@ def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
     row = finished(node, executor)
     assert copied(row) == (WHOLE, 0)
     row.deployment.delete()
-    run.compare(node)
+    run.reconcile_executions(node)
     assert not stays(row)
 
 
@@ -130,7 +130,7 @@ def test_owner_over_the_limit_keeps_only_the_newest_held_results(
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)
     owner = world.make_owner()
     rows = [finished(node, executor, owner) for _ in range(2)]
-    run.compare(node)
+    run.reconcile_executions(node)
     assert [stays(row) for row in rows] == [False, True]
 
 
@@ -148,7 +148,7 @@ def test_results_are_stored_when_the_engine_answers_again(
     with monkeypatch.context() as patch:
         patch.setattr("workers.executors.process.archive.open_sandbox_archive", away)
         row = started(node, executor)
-        eventually(lambda: ended(row) or bool(asked), "the node tried to store them")
+        wait_until(lambda: has_ended(row) or bool(asked), "the node tried to store them")
         assert row.status == Allocation.Status.RUNNING
-    eventually(lambda: ended(row), "the task ended")
+    wait_until(lambda: has_ended(row), "the task ended")
     assert copied(row) == (WHOLE, 0) and not stays(row)

@@ -24,7 +24,7 @@ from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import Running
+from tests.unit.workers.p2p.running import RunningHost
 
 pytestmark = pytest.mark.xdist_group("libp2p")
 PUBLIC = "203.0.113.{}"
@@ -105,7 +105,7 @@ class Internet:
         run_ip_batch([f"netns del {name}" for name in self.made])
 
 
-class Apart(Running):
+class Apart(RunningHost):
     """A host in a namespace, asked from here."""
 
     process: subprocess.Popen[str]
@@ -137,12 +137,12 @@ class Apart(Running):
         self.process.kill()
         self.process.communicate()
 
-    def ways(self, other: Running) -> list[str]:
+    def ways(self, other: RunningHost) -> list[str]:
         """Return by which addresses it is connected with another one."""
         found: list[str] = self.peers().get(other.peer_id, {}).get("addresses", [])
         return found
 
-    def reaches(self, other: Running) -> bool:
+    def reaches(self, other: RunningHost) -> bool:
         """Say whether a question is answered."""
         try:
             # Not for long: it is asked again.

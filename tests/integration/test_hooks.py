@@ -13,7 +13,7 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from node.workers.stopping import Interrupted
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from workers.executors.docker.hooks import hook_runner
 from workers.runner import hooks
 from workers.runner.job import InstanceWork
@@ -27,15 +27,15 @@ SERVES = "trap 'echo stopped; exit' TERM; echo serves; sleep 600 & wait"
 DATA = [{"type": "local", "src": "data", "mount_destination": "/v"}]
 
 
-def deployed(site: Site, script: str = SERVES, **scripts: list[str]) -> Deployment:
-    tree: dict[str, Any] = container("sh", "-c", script, volume=DATA)
+def deployed(site: SteppedSite, script: str = SERVES, **scripts: list[str]) -> Deployment:
+    tree: dict[str, Any] = make_container("sh", "-c", script, volume=DATA)
     tree["execution"] |= {kind: [{"cmd": ["sh", "-c", one]} for one in own] for kind, own in scripts.items()}
     return site.deploy({"app": tree})
 
 
-def reaches(site: Site, deployment: Deployment, status: str) -> Allocation:
+def reaches(site: SteppedSite, deployment: Deployment, status: str) -> Allocation:
     site.until(Deployment.objects.filter(pk=deployment.pk, status=status).exists, status)
-    return row(deployment, "app")
+    return get_allocation(deployment, "app")
 
 
 def log(app: Allocation, **asked: Any) -> list[str]:
@@ -50,12 +50,12 @@ def left(engine: DockerClient, deployment: Deployment) -> list[object]:
     return list(engine.api.containers(all=True, filters={"label": f"dms.deployment={deployment.pk}"}))
 
 
-def stopped(site: Site, deployment: Deployment) -> Allocation:
+def stopped(site: SteppedSite, deployment: Deployment) -> Allocation:
     request_deployment_stop(deployment, "asked for")
     return reaches(site, deployment, states.COMPLETED)
 
 
-def test_the_log_has_the_output_of_all_hooks_in_its_order(site: Site) -> None:
+def test_the_log_has_the_output_of_all_hooks_in_its_order(site: SteppedSite) -> None:
     deployment = deployed(
         site,
         pre_start=["printf first", "echo second >&2"],
@@ -77,7 +77,7 @@ def test_the_log_has_the_output_of_all_hooks_in_its_order(site: Site) -> None:
 
 @pytest.mark.parametrize(("kind", "lines"), [("pre_start", ["why"]), ("post_start", ["serves", "why"])])
 def test_a_hook_that_fails_fails_the_start(
-    site: Site, docker_client: DockerClient, kind: str, lines: list[str]
+    site: SteppedSite, docker_client: DockerClient, kind: str, lines: list[str]
 ) -> None:
     deployment = deployed(site, **{kind: ["sleep 0.5", "echo why; exit 7", "echo never"]})
     assert log(reaches(site, deployment, states.FAILED)) == lines
@@ -85,9 +85,11 @@ def test_a_hook_that_fails_fails_the_start(
     assert left(docker_client, deployment) == []
 
 
-def test_a_stop_does_not_wait_for_a_hook_that_hangs(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stop_does_not_wait_for_a_hook_that_hangs(
+    site: SteppedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(hooks, "PRE_STOP_MIN_S", 1.0)
-    tree = container("sleep", "600")
+    tree = make_container("sleep", "600")
     tree["execution"] |= {"stop_grace_period": "1s", "pre_stop": [{"cmd": ["sleep", "600"]}]}
     deployment = site.deploy({"app": tree})
     reaches(site, deployment, states.RUNNING)
@@ -95,7 +97,7 @@ def test_a_stop_does_not_wait_for_a_hook_that_hangs(site: Site, monkeypatch: pyt
     assert "its pre_stop hook 1 did not end within 1 s" in timeline(deployment)
 
 
-def die_in_hook(site: Site, app: Allocation) -> None:
+def die_in_hook(site: SteppedSite, app: Allocation) -> None:
     """Start an allocation as a worker does that ends once a hook has printed `begun`."""
 
     def cancelled() -> bool:
@@ -112,31 +114,31 @@ def die_in_hook(site: Site, app: Allocation) -> None:
 
 
 @pytest.mark.parametrize("kind", ["pre_start", "post_start"])
-def test_next_worker_resumes_a_hook_and_repeats_none(site: Site, kind: str) -> None:
+def test_next_worker_resumes_a_hook_and_repeats_none(site: SteppedSite, kind: str) -> None:
     scripts = ["echo 1 >> /v/n", "echo 2 >> /v/n; echo begun; sleep 2; echo 3 >> /v/n", "echo $(cat /v/n)"]
     deployment = deployed(site, "sleep 600", **{kind: scripts})
-    die_in_hook(site, row(deployment, "app"))
+    die_in_hook(site, get_allocation(deployment, "app"))
     assert log(reaches(site, deployment, states.RUNNING)) == ["begun", "1 2 3"]
 
 
 def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
-    site: Site, docker_client: DockerClient
+    site: SteppedSite, docker_client: DockerClient
 ) -> None:
     deployment = deployed(site, pre_start=["echo begun; sleep 600"])
-    die_in_hook(site, row(deployment, "app"))
+    die_in_hook(site, get_allocation(deployment, "app"))
     configs = [
         docker_client.api.inspect_container(one)["HostConfig"] for one in left(docker_client, deployment)
     ]
     for key in ("Memory", "PidsLimit", "CapDrop", "SecurityOpt", "Privileged"):
         assert configs[0][key] == configs[1][key]
-    assert configs[0]["NanoCpus"] == row(deployment, "app").resources.cpu_centicores * 10_000_000
+    assert configs[0]["NanoCpus"] == get_allocation(deployment, "app").resources.cpu_centicores * 10_000_000
     stopped(site, deployment)
     assert left(docker_client, deployment) == []
 
 
-def test_a_hook_that_fills_the_disk_is_ended(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hook_that_fills_the_disk_is_ended(site: SteppedSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hook_runner, "DISK_EVERY_S", 0.2)
-    tree = container("true")
+    tree = make_container("true")
     tree["resources"]["disk"] = {"size": "1MiB"}
     tree["execution"]["pre_start"] = [{"cmd": ["sh", "-c", "head -c 3000000 /dev/zero > /big; sleep 600"]}]
     app = reaches(site, site.deploy({"app": tree}), states.FAILED)

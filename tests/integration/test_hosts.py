@@ -23,12 +23,12 @@ from docker.errors import DockerException
 from dmsweb.testbed import cleanup
 from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
-from tests.e2e.working import IMAGE, ensemble
-from tests.support.backups import S3_KEYS, s3_bucket
-from tests.support.examples import is_soak, search_seed
+from tests.e2e.working import IMAGE, make_ensemble
+from tests.support.backups import S3_KEYS, serve_s3_bucket
+from tests.support.examples import get_search_seed, is_soak
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.timeout(1_500), pytest.mark.xdist_group("hosts")]
 AWAY_MAX_S = 120
@@ -134,7 +134,7 @@ class Cluster:
 
 
 def service(**node):
-    tree = ensemble("trap exit TERM; sleep 9999 & wait")
+    tree = make_ensemble("trap exit TERM; sleep 9999 & wait")
     tree["nodes"]["here"] |= node
     return json.dumps(tree)
 
@@ -183,8 +183,8 @@ def site(tmp_path_factory):
         require(name)
     # The address of the S3 server is on the cable to the test-bed, which leads nowhere else.
     with (
-        made("--nodes", "2", "--hosts", "3") as bed,
-        s3_bucket(
+        create_testbed("--nodes", "2", "--hosts", "3") as bed,
+        serve_s3_bucket(
             tmp_path_factory.mktemp("s3"), require_running_testbed(bed.folder).plan.get_address(MACHINE)
         ) as address,
     ):
@@ -220,7 +220,7 @@ def test_deployments_survive_hosts_hanging_and_being_killed(site):
 
     def deploy():
         with suppress(Away):
-            task = json.dumps(ensemble("true", kind="task"))
+            task = json.dumps(make_ensemble("true", kind="task"))
             answer = site.once(f"{DEPLOYMENT}/new", Ensemble=task, Name=f"task-{next(numbers)}")
             acknowledged[answer["EnsembleID"]] = time.monotonic()
 
@@ -261,7 +261,7 @@ def test_deployments_survive_hosts_hanging_and_being_killed(site):
         if is_soak():
             losses = [(host, how) for host in hosts for how in ("silent", "killed")]
         else:
-            losses = [(first, "silent"), (hosts[search_seed() % len(hosts)], "killed")]
+            losses = [(first, "silent"), (hosts[get_search_seed() % len(hosts)], "killed")]
         assert [lose(host, how) for host, how in losses][0]
 
     site.ask(f"{DEPLOYMENT}/schedule/pause", ID="tick")

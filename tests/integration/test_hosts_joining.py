@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.site import running_site
-from tests.support.workers import machines
+from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(600)
 ALONE = {"DMS_P2P": "off"}
@@ -14,7 +14,7 @@ ALONE = {"DMS_P2P": "off"}
 def test_a_joining_worker_node_follows_the_leader_before_it_is_ready(tmp_path):
     """A later change of its role would kill the worker, and the first deployment could find the node lost."""
     with (
-        machines(ALONE) as site,
+        run_machines(ALONE) as site,
         running_site(ALONE, start=False) as second_host,
         running_site(ALONE, start=False) as worker,
     ):

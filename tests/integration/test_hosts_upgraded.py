@@ -15,12 +15,12 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.testbed import release
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.e2e.test_site_storage import ran
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.test_site_storage import run_printing_task
 from tests.e2e.working import IMAGE, onboard_when_free
-from tests.support.releases import V0_3, V0_4, source_of
+from tests.support.releases import V0_3, V0_4, get_release_source
 from tests.support.require import ROOT, require
-from tests.support.services import free_port, postgres_cluster, wait_for
+from tests.support.services import find_free_port, run_postgres, wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("hosts")]
@@ -31,7 +31,7 @@ SERVICE = f"""services:
 
 
 def start_released(site, commit, code, port):
-    release.unpack(str(source_of(commit)), code)
+    release.unpack(str(get_release_source(commit)), code)
     environment = {**os.environ, **ALONE, **release.build_environment(code)}
     through = ("env", "--chdir", str(code))
     started = control.start(
@@ -50,13 +50,13 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit,
     (tmp_path / "pages" / "index").write_text("uploaded\n")
     (tmp_path / "compose.yaml").write_text(SERVICE)
     with ExitStack() as stack:
-        database = stack.enter_context(postgres_cluster(port=free_port()))
+        database = stack.enter_context(run_postgres(port=find_free_port()))
         first, two, three = (stack.enter_context(running_site(ALONE, start=False)) for _ in range(3))
-        start_released(first, commit, tmp_path / "release", port := free_port())
+        start_released(first, commit, tmp_path / "release", port := find_free_port())
         onboard_when_free(first)
         did, token = first.document["did"], first.token
         first.cli("secrets", "set", "word", stdin="kept")
-        ran(first, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
+        run_printing_task(first, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
         (bundle,) = (path.name for path in first.home.glob("work/volumes/*/.files/bundles/*"))
         first.cli("deploy", "-f", str(tmp_path / "compose.yaml"), "--name", "shop", "--wait")
         hook = first.cli("hook", "new", "shop").stdout.strip()
@@ -64,7 +64,7 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit,
 
         first.environment = ALONE | {
             "DATABASE_URL": database,
-            "DMS_BROKER_LISTEN": f"127.0.0.1:{free_port()}",
+            "DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}",
         }
         environment = {**os.environ, **first.environment, "DMS_HOME": str(first.home)}
         subprocess.run([sys.executable, "manage.py", "move_database"], cwd=ROOT, env=environment, check=True)
@@ -100,9 +100,11 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit,
         # The other host gets upload and secret from the leader, sealed for its own key.
         follower = "three" if leader is two else "two"
         onboard_when_free(leader, "--node", follower)
-        assert "uploaded" in ran(leader, tmp_path, "new", "/in/index", f"{{path: /in, bundle: {bundle!r}}}")
+        assert "uploaded" in run_printing_task(
+            leader, tmp_path, "new", "/in/index", f"{{path: /in, bundle: {bundle!r}}}"
+        )
         leader.cli("run", "-e", "WORD=${secret:word}", IMAGE, "sh", "-c", 'test "$WORD" = kept')
-        with chromium() as browser, visitor(browser, leader) as window:
+        with run_chromium() as browser, open_window(browser, leader) as window:
             log_in(window)
             page = window.open("/nodes/")
             assert "own disk of the leader" in page.locator("#hosts").inner_text()

@@ -14,9 +14,9 @@ from node.image.services import request_image_deletion, request_image_pull
 from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import record_volume_mount, record_volume_size
-from tests.integration.docker_registry import Registry, push, registry, relay
+from tests.integration.docker_registry import Registry, push, run_registry, run_relay
 from tests.integration.docker_rig import Rig
-from tests.support.engine import traits
+from tests.support.engine import get_traits
 from tests.unit.deployments import world
 from workers.images import maintenance
 
@@ -27,7 +27,7 @@ SIZE = 300_000
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
-    with registry(tmp_path_factory.mktemp("registry")) as made:
+    with run_registry(tmp_path_factory.mktemp("registry")) as made:
         yield made
         for found in docker_client.images.list():
             for name in found.tags:
@@ -65,7 +65,7 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
 
 def on_disk(client: DockerClient) -> object:
     """Return what equals the bytes that an image of `SIZE` takes. Some engines count its descriptions, too."""
-    return pytest.approx(SIZE * traits(client).copies_of_layers, rel=0.05)
+    return pytest.approx(SIZE * get_traits(client).copies_of_layers, rel=0.05)
 
 
 def there(client: DockerClient, row: Image) -> bool:
@@ -153,7 +153,7 @@ def test_image_that_does_not_fit_is_refused_with_a_disk_usage_breakdown(
     volume = record_volume_mount(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
     record_volume_size(volume.pk, 2 << 20, timezone.now())
     # An engine tells the size of a layer only while it is still downloading it.
-    with relay(store.port, 2 << 20) as slow:
+    with run_relay(store.port, 2 << 20) as slow:
         asked = request_image_pull(node, world.make_owner("bob"), f"{slow.host}/large:1")
         served(node, asked)
     assert Image.objects.get(pk=asked.pk).state == "failed"

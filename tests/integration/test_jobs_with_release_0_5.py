@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.releases import V0_5, source_of
+from tests.support.releases import V0_5, get_release_source
 from tests.support.services import wait_for
-from tests.support.testbed import made
+from tests.support.testbed import create_testbed
 
 pytestmark = pytest.mark.timeout(600)
 # The first attempt waits to be interrupted. The next one finishes, if it finds the first one's results.
@@ -18,7 +18,7 @@ touch out/first; echo waiting; trap 'exit 143' TERM; while sleep 1; do :; done
 
 @pytest.fixture(scope="module")
 def bed():
-    with made("--nodes", "2", "--release", f"{source_of(V0_5)}:1") as running:
+    with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_5)}:1") as running:
         yield running
 
 

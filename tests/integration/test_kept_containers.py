@@ -35,7 +35,7 @@ from node.machine.services.onboarding import offboard_machine
 from node.models import KeptContainer
 from node.wake import format_node_queue
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import ExecutionState, ExecutorError
@@ -147,12 +147,12 @@ def test_a_container_is_found_when_the_home_has_forgotten_its_attempt(rig: Rig) 
 
 
 def service(**more: Any) -> dict[str, Any]:
-    tree = container("sh", "-c", SERVE, failure_recovery="one_for_one", **more)
+    tree = make_container("sh", "-c", SERVE, failure_recovery="one_for_one", **more)
     return tree | {"execution": tree["execution"] | KEPT}
 
 
-def inside(site: Site, deployment: Deployment, line: str) -> str:
-    execution_id = row(deployment, "db").execution_id
+def inside(site: SteppedSite, deployment: Deployment, line: str) -> str:
+    execution_id = get_allocation(deployment, "db").execution_id
     return site.docker.run_inside(execution_id, ["sh", "-c", line], timeout_s=30, max_bytes=999)[1].decode()
 
 
@@ -160,64 +160,64 @@ def runs(deployment: Deployment, number: int) -> Callable[[], bool]:
     return lambda: deployment.allocations.filter(name="db", status="running", attempt=number).exists()
 
 
-def has_started(site: Site, deployment: Deployment, number: int, *, times: int) -> None:
+def has_started(site: SteppedSite, deployment: Deployment, number: int, *, times: int) -> None:
     site.until(runs(deployment, number), f"attempt {number}")
     wait_for(
         lambda: inside(site, deployment, "[ -e /crash ] || grep -c x /starts") == f"{times}\n", "its count"
     )
 
 
-def shut_down(site: Site, deployment: Deployment) -> None:
+def shut_down(site: SteppedSite, deployment: Deployment) -> None:
     request_deployment_stop(deployment, "enough")
     site.until(Deployment.objects.filter(pk=deployment.pk, status__in=states.TERMINAL).exists, "its end")
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service(site: Site) -> None:
-    deployment = site.deploy({"db": service(), "other": container("sleep", "600")})
+def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service(site: SteppedSite) -> None:
+    deployment = site.deploy({"db": service(), "other": make_container("sleep", "600")})
     asked = {"actor": "", "name": "alice"}
     has_started(site, deployment, 1, times=1)
     inside(site, deployment, "touch /crash")
-    site.until(lambda: row(deployment, "db").attempt == 2, "the crash")
-    run.compare(site.node)
+    site.until(lambda: get_allocation(deployment, "db").attempt == 2, "the crash")
+    run.reconcile_executions(site.node)
     has_started(site, deployment, 2, times=2)
 
     site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
-    request_allocation_restart(row(deployment, "db"), **asked)
+    request_allocation_restart(get_allocation(deployment, "db"), **asked)
     has_started(site, deployment, 3, times=3)
 
     def stop() -> None:
         site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
-        request_allocation_stop(row(deployment, "db"), **asked)
-        site.until(lambda: row(deployment, "db").status == "terminated", "the stop")
-        run.compare(site.node)
+        request_allocation_stop(get_allocation(deployment, "db"), **asked)
+        site.until(lambda: get_allocation(deployment, "db").status == "terminated", "the stop")
+        run.reconcile_executions(site.node)
 
     stop()
-    request_allocation_start(row(deployment, "db"), **asked)
+    request_allocation_start(get_allocation(deployment, "db"), **asked)
     has_started(site, deployment, 4, times=4)
 
     stop()
     shut_down(site, deployment)
     (left,) = site.docker.list_executions(site.node.identity.did)
-    assert left.allocation_id == row(deployment, "db").pk
+    assert left.allocation_id == get_allocation(deployment, "db").pk
 
 
-def crashed(site: Site, owner: Identity) -> Deployment:
+def crashed(site: SteppedSite, owner: Identity) -> Deployment:
     """Return a deployment whose only service has crashed without a restart policy."""
-    tree = world.ensemble({"db": service() | {"failure_recovery": "stay_down"}})
-    deployment = world.submit(site.node, owner, tree, name="shop")
+    tree = world.make_ensemble({"db": service() | {"failure_recovery": "stay_down"}})
+    deployment = world.submit_ensemble(site.node, owner, tree, name="shop")
     deployment_advance(deployment.pk)
     has_started(site, deployment, 1, times=1)
     site.until(Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING).exists, "Running")
     inside(site, deployment, "touch /crash")
     site.until(Deployment.objects.filter(pk=deployment.pk, status=states.FAILED).exists, "its end")
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     return deployment
 
 
 @pytest.mark.django_db(transaction=True)
 def test_the_last_service_starts_again_with_its_files_after_a_crash(
-    site: Site, docker_client: DockerClient
+    site: SteppedSite, docker_client: DockerClient
 ) -> None:
     did = site.node.identity.did
     # Both runs get a network that was made in advance, so the second has another one.
@@ -227,28 +227,28 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
     assert site.docker.list_deployments(did) == []
     site.docker.keep_spare_network(wanted=True)
 
-    request_allocation_restart(row(deployment, "db"), actor="", name="alice")
+    request_allocation_restart(get_allocation(deployment, "db"), actor="", name="alice")
     has_started(site, deployment, 2, times=2)
     (running,) = docker_client.containers.list(filters={"label": f"dms.node={did}"})
     (network,) = running.attrs["NetworkSettings"]["Networks"]
     assert network != running.attrs["HostConfig"]["NetworkMode"]
-    assert row(deployment, "db").priv_addr
+    assert get_allocation(deployment, "db").priv_addr
 
     shut_down(site, deployment)
     site.docker.keep_spare_network(wanted=False)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_kept_container_of_a_crashed_service_is_removed_when_it_expires(site: Site) -> None:
+def test_kept_container_of_a_crashed_service_is_removed_when_it_expires(site: SteppedSite) -> None:
     crashed(site, world.make_owner())
     (left,) = site.docker.list_executions(site.node.identity.did)
     Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert site.docker.inspect(left.execution_id).state is ExecutionState.GONE
     assert not KeptContainer.objects.exists()
 
 
-def stopped(site: Site) -> Deployment:
+def stopped(site: SteppedSite) -> Deployment:
     """Return a deployment that was stopped after its service had written 2 MiB."""
     deployment = site.deploy({"db": service()})
     has_started(site, deployment, 1, times=1)
@@ -257,21 +257,21 @@ def stopped(site: Site) -> Deployment:
     return deployment
 
 
-def kept_mib(site: Site) -> int:
+def kept_mib(site: SteppedSite) -> int:
     return ledger(site.node).kept_containers.disk_bytes // MIB
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None:
+def test_a_stopped_deployment_keeps_its_files_but_no_network(site: SteppedSite) -> None:
     deployment, did = stopped(site), site.node.identity.did
     assert kept_mib(site) == 2
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert (kept_mib(site), site.docker.list_deployments(did)) == (2, [])
 
     start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     assert kept_mib(site) == 0
     shut_down(site, deployment)  # before its second attempt has begun
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert kept_mib(site) == 2
 
     start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
@@ -280,21 +280,21 @@ def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None
 
 
 @pytest.mark.django_db(transaction=True)
-def test_reconciliation_corrects_the_records_of_kept_containers(site: Site) -> None:
+def test_reconciliation_corrects_the_records_of_kept_containers(site: SteppedSite) -> None:
     deployment = stopped(site)
     KeptContainer.objects.all().delete()
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert kept_mib(site) == 2
-    site.docker.remove(row(deployment, "db").execution_id)
-    run.compare(site.node)
+    site.docker.remove(get_allocation(deployment, "db").execution_id)
+    run.reconcile_executions(site.node)
     assert not KeptContainer.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(site: Site) -> None:
+def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(site: SteppedSite) -> None:
     deployment = site.deploy({"db": service()})
     has_started(site, deployment, 1, times=1)
-    world.ended(row(deployment, "db"), "completed")
+    world.report_ended(get_allocation(deployment, "db"), "completed")
     Allocation.objects.update(status="terminated")
     reconciliation.remove_orphaned_executions(site.node)
     wait_for(
@@ -306,7 +306,7 @@ def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(sit
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("then", ["deleted", "offboarded"])
 def test_node_is_woken_at_once_to_remove_a_kept_container(
-    site: Site, then: str, monkeypatch: pytest.MonkeyPatch
+    site: SteppedSite, then: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     deployment = stopped(site)
     woken: list[tuple[str, str]] = []

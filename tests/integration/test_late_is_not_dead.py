@@ -14,13 +14,13 @@ import psutil
 import pytest
 
 from deployments.rules.states import TERMINAL
-from tests.e2e.working import call, column, deploy, ensemble, leave_nothing, process
-from tests.integration.test_across import held
+from tests.e2e.working import call, deploy, get_process, make_ensemble, query_column, remove_all_work
+from tests.integration.test_across import get_held_resources
 from tests.support.examples import is_soak
-from tests.support.history import recorded, twice
+from tests.support.history import find_overlapping_runs, record_runs
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import PATIENT, made
+from tests.support.testbed import PATIENT, create_testbed
 from workers.executors.base import LABEL
 from workers.executors.process import cgroups
 
@@ -39,15 +39,15 @@ def on(site, tree):
     return tree | {"version": "V1"}
 
 
-def until(look, what):
+def wait_patiently(look, what):
     return wait_for(look, what=what, timeout_s=WAIT_S, every_s=5)
 
 
-def a_days_work(sites, folder, task_count):
+def run_daily_work(sites, folder, task_count):
     """Tasks, an update with two copies, a move, a schedule and a backup. `sites` name the real engines."""
     home, provider = sites
     home.ask("/dms/backup/set", Address=str(folder / "repository"), Schedule="")
-    before = [held(site) for site in sites]
+    before = [get_held_resources(site) for site in sites]
 
     def typed(*words, tree=None):
         (file := folder / "ensemble.yaml").write_text(json.dumps(tree))
@@ -56,67 +56,73 @@ def a_days_work(sites, folder, task_count):
 
     def ended(keys):
         rows = [row for row in home.read("/deployments/", limit=100)["items"] if row["id"] in keys]
-        assert [row["reason"] for row in rows if row["status"] == "Failed"] == [], faults_of(home)
+        assert [row["reason"] for row in rows if row["status"] == "Failed"] == [], read_tracebacks(home)
         return all(row["status"] in TERMINAL for row in rows)
 
     with ExitStack() as stack:
         label = f"{LABEL}.allocation"
-        histories = [stack.enter_context(recorded(one.docker, folder / one.name, label)) for one in sites]
-        tasks = [deploy(home, on(sites[n % 2], ensemble("true", kind="task"))) for n in range(task_count)]
-        until(lambda: ended(tasks), "the end of the tasks")
+        histories = [stack.enter_context(record_runs(one.docker, folder / one.name, label)) for one in sites]
+        tasks = [
+            deploy(home, on(sites[n % 2], make_ensemble("true", kind="task"))) for n in range(task_count)
+        ]
+        wait_patiently(lambda: ended(tasks), "the end of the tasks")
 
-        web = on(provider, ensemble(SERVES, replicas=2))
+        web = on(provider, make_ensemble(SERVES, replicas=2))
         key = typed("deploy", "--name", "web", "--wait", tree=web)["id"]
-        newer = on(provider, ensemble(f"echo newer; {SERVES}", replicas=2))
+        newer = on(provider, make_ensemble(f"echo newer; {SERVES}", replicas=2))
         assert typed("apply", "--name", key, "--yes", "--wait", tree=newer)["update"]["state"] == "done"
 
-        tree = on(provider, ensemble("echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"))
-        client = ensemble("timeout 20 wget -q -O- http://one:8080/", kind="task", wait_for={"one": "healthy"})
+        tree = on(provider, make_ensemble("echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"))
+        client = make_ensemble(
+            "timeout 20 wget -q -O- http://one:8080/", kind="task", wait_for={"one": "healthy"}
+        )
         tree["allocations"]["client"] = client["allocations"]["one"]
         tree["nodes"]["home"] = {"allocations": ["client"], "peer": home.document["peer_id"]}
         apart = typed("deploy", "--name", "apart", "--wait", tree=tree)["id"]
-        first = until(lambda: column(home, CLIENT), "the first request over the private network")
+        first = wait_patiently(
+            lambda: query_column(home, CLIENT), "the first request over the private network"
+        )
         assert first == ["completed"], home.json("show", apart)
         call(home, "shutdown", ID=apart)
 
-        db = on(home, ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))
+        db = on(home, make_ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))
         moved = typed("deploy", "--name", "db", "--wait", tree=db)["id"]
         typed("move", moved, "--to", provider.document["peer_id"], "--wait")
         (rows,) = provider.home.glob("work/volumes/*/rows*/rows")
-        until(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
+        wait_patiently(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
         typed("volume", "backup", "rows", "--wait")
 
         typed(
             "deploy",
             "--name",
             "often",
-            tree=on(home, ensemble("true", kind="task")) | {"schedule": "every 1m"},
+            tree=on(home, make_ensemble("true", kind="task")) | {"schedule": "every 1m"},
         )
-        until(lambda: column(home, SCHEDULED), "a scheduled run")
+        wait_patiently(lambda: query_column(home, SCHEDULED), "a scheduled run")
         typed("schedule", "delete", "often")
         for one in (key, moved):
             call(home, "shutdown", ID=one)
-        until(lambda: ended([key, moved, apart]), "the end of the services")
+        wait_patiently(lambda: ended([key, moved, apart]), "the end of the services")
         runs = [run for history in histories for run in history()]
 
     starts = Counter(run.allocation.partition("_")[0] for run in runs)
     assert [starts[one] for one in (*tasks, key, moved)] == [1] * len(tasks) + [4, 2]
-    assert twice(run for run in runs if run.allocation.startswith(moved)) == []
+    assert find_overlapping_runs(run for run in runs if run.allocation.startswith(moved)) == []
     for site in sites:
-        said = column(
+        said = query_column(
             site, "SELECT text FROM deployments_deploymentevent UNION SELECT title FROM node_notice"
         )
         assert [text for text in said if "lost" in text or "failed" in text or "Error" in text] == []
-    leave_nothing(home)
-    until(lambda: [held(site) for site in sites] == before, "empty ledgers")
-    until(lambda: not any(map(left_over, sites)), "engines without leftovers")
+    remove_all_work(home)
+    wait_patiently(lambda: [get_held_resources(site) for site in sites] == before, "empty ledgers")
+    wait_patiently(lambda: not any(map(list_leftovers, sites)), "engines without leftovers")
 
 
-def faults_of(site):
+def read_tracebacks(site):
     return "\n".join(re.findall(r"Traceback.*?\n\w.*?\n", site.log("worker"), re.DOTALL)[-3:])
 
 
-def left_over(site):
+def list_leftovers(site):
     with closing(docker.APIClient(site.docker)) as engine:
         names = Counter(one["Name"] for one in engine.networks())
         containers = engine.containers(all=True, filters={"label": f"{LABEL}.deployment"})
@@ -134,14 +140,14 @@ def usual_patience(monkeypatch):
 
 
 def test_two_sites_with_a_tenth_of_a_core_each_finish_everything(tmp_path):
-    with ExitStack() as groups, made("--nodes", "2") as bed:
+    with ExitStack() as groups, create_testbed("--nodes", "2") as bed:
         for site in bed.sites:
             limits = {"ram_bytes": 4 << 30, "pids": 4096, "cpu_centicores": 10}
             group = cgroups.CgroupManager(f"test{os.getpid()}").create(site.name, **limits)
             groups.callback(cgroups.remove_cgroups, group.folders)
-            supervisor = psutil.Process(process(site, "supervisor")["pid"])
+            supervisor = psutil.Process(get_process(site, "supervisor")["pid"])
             for one in (supervisor, *supervisor.children(recursive=True)):
                 with suppress(ProcessLookupError):  # a short helper
                     for file in group.procs_files:
                         Path(file).write_text(str(one.pid))
-        a_days_work(bed.sites, tmp_path, task_count=18 if is_soak() else 4)
+        run_daily_work(bed.sites, tmp_path, task_count=18 if is_soak() else 4)

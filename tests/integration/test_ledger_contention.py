@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.migrated import tables_give
-from tests.support.races import race
+from tests.support.migrated import copy_into_home
+from tests.support.races import run_race
 
 PORTS = {"DMS_PORT_RANGE_FROM": "20000", "DMS_PORT_RANGE_TO": "20003"}
 
 
 def fight(home: Path, threads: int, seed: int, **environment: str) -> "subprocess.Popen[str]":
-    tables_give(home, environment.get("DATABASE_URL", ""))
+    copy_into_home(home, environment.get("DATABASE_URL", ""))
     clean = {name: value for name, value in os.environ.items() if name != "DATABASE_URL"}
     return subprocess.Popen(
         [sys.executable, "-m", "tests.integration.fight", str(threads), str(seed)],
@@ -49,14 +49,14 @@ def test_twenty_connections_do_not_overcommit_on_postgresql(tmp_path: Path, post
 def test_releasing_and_then_committing_does_not_deadlock_on_postgresql(
     tmp_path: Path, postgres_spare_url: str
 ) -> None:
-    race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
+    run_race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
 
 
 def test_removing_a_node_does_not_deadlock_with_the_engine_on_postgresql(
     tmp_path: Path, postgres_spare_url: str
 ) -> None:
-    race("tests.integration.removal_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
+    run_race("tests.integration.removal_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
 
 
 def test_two_nodes_that_return_together_confirm_an_end_on_postgresql(tmp_path, postgres_spare_url):
-    race("tests.integration.confirmation_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
+    run_race("tests.integration.confirmation_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)

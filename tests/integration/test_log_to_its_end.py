@@ -53,18 +53,18 @@ def started(node: Node, executor: str, kind: str, script: str) -> Allocation:
     if executor == "docker":
         execution["image"] = REFERENCE
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.allocation(kind, resources=resources, executor=executor, execution=execution)
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": one}))
+    one = world.make_allocation(kind, resources=resources, executor=executor, execution=execution)
+    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble({"one": one}))
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     return row
 
 
 def ended(row: Allocation) -> bool:
     """Have the end noted and the execution removed, as the worker does it."""
-    run.collect(row.execution_id)
+    run.collect_execution(row.execution_id)
     row.refresh_from_db()
     return row.status in states.ALLOCATION_TERMINAL
 

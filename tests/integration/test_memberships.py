@@ -23,7 +23,7 @@ from deployments.spec.ensemble.workload.model import KEEP, Workload
 from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.require import require
-from tests.support.world import INTERNET, INTERNET_NAME, Machine, World, world
+from tests.support.world import INTERNET, INTERNET_NAME, Machine, MachineNetwork, create_machines
 from workers.executors.base import NetworkMembership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
@@ -36,7 +36,7 @@ ENGINE_RESOLVER = "127.0.0.11"
 SERVE = "mkdir /tmp/www; echo $0 > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www"
 
 
-class Node(Rig):
+class MemberNode(Rig):
     """A node on a machine of the world. Its executor sees that machine's addresses and routes."""
 
     def __init__(self, machine: Machine, home: Path, deployment: str = "") -> None:
@@ -89,8 +89,8 @@ class Node(Rig):
         return self.machine.client.api.containers(all=True, filters={"label": f"dms.node={self.node}"})
 
 
-def planned(
-    nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Sequence[Report] = ()
+def make_subnet_plan(
+    nodes: Sequence[MemberNode], subnets: dict[str, IPv4Network], reports: Sequence[Report] = ()
 ) -> NetworkPlan:
     """Return a plan in which each node has eight addresses from the top of each subnet, and those that it holds."""
     members = []
@@ -113,11 +113,11 @@ def planned(
     )
 
 
-def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> NetworkPlan:
+def link_members(nodes: Sequence[MemberNode], subnets: dict[str, IPv4Network]) -> NetworkPlan:
     """Go through the generations of a plan until the machines have a way to each other, and know all names."""
-    reports = [one.join(planned(nodes, subnets)) for one in nodes]
+    reports = [one.join(make_subnet_plan(nodes, subnets)) for one in nodes]
     assert all(one.public_key and not one.taken for one in reports), reports
-    plan = planned(nodes, subnets, reports)
+    plan = make_subnet_plan(nodes, subnets, reports)
 
     def are_linked() -> bool:
         return [link.way for one in nodes for link in one.join(plan).links] == [Way.DIRECT] * 2
@@ -126,7 +126,7 @@ def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> NetworkPla
     return plan
 
 
-def told(nodes: Sequence[Node], plan: NetworkPlan) -> NetworkPlan:
+def exchange_names(nodes: Sequence[MemberNode], plan: NetworkPlan) -> NetworkPlan:
     """Bring the names of each machine to the other one."""
     names = tuple(name for one in nodes for name in one.join(plan).names)
     plan = plan.model_copy(update={"names": names, "generation": plan.generation + 1})
@@ -136,19 +136,21 @@ def told(nodes: Sequence[Node], plan: NetworkPlan) -> NetworkPlan:
 
 
 @pytest.fixture(scope="module")
-def machines() -> Iterator[World]:
+def machines() -> Iterator[MachineNetwork]:
     for program in ("wg", "wireguard_go", "dnsmasq", "nft"):
         require(program)
-    with world("", "") as made, made.internet.serving("internet"):
+    with create_machines("", "") as made, made.internet.serving("internet"):
         yield made
 
 
 @pytest.fixture
-def nodes(machines: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Node, Node]]:
+def nodes(
+    machines: MachineNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tuple[MemberNode, MemberNode]]:
     monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
     monkeypatch.setattr(routes, "RESOLVERS", (tmp_path / "resolv.conf",))
-    left = Node(machines.machines[0], tmp_path / "left")
-    right = Node(machines.machines[1], tmp_path / "right", left.deployment)
+    left = MemberNode(machines.machines[0], tmp_path / "left")
+    right = MemberNode(machines.machines[1], tmp_path / "right", left.deployment)
     (tmp_path / "resolv.conf").write_text(f"nameserver {right.machine.router}\n")
     yield left, right
     for one in (left, right):
@@ -161,16 +163,18 @@ def nodes(machines: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
         assert one.machine.client.api.networks(filters={"label": f"dms.node={one.node}"}) == []
 
 
-def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: tuple[Node, Node]) -> None:
+def test_a_running_deployment_spreads_and_shrinks_without_new_containers(
+    nodes: tuple[MemberNode, MemberNode],
+) -> None:
     left, right = nodes
     web, _ = left.serve("web"), left.serve("cache")
     alone = left.join(NetworkPlan(generation=1))
     (holding,) = alone.holdings
     assert (alone.public_key, [one.name for one in alone.names]) == (None, ["cache", "web"])
 
-    plan = linked(nodes, {"": holding.segment.subnet})
+    plan = link_members(nodes, {"": holding.segment.subnet})
     db = right.serve("db")
-    told(nodes, plan)
+    exchange_names(nodes, plan)
     (share,) = plan.members[1].shares
     assert IPv4Address(right.docker.inspect(db).priv_addr) in share.ranges[0]
     hosts = ("db", "db.internal", "cache", "web.internal", INTERNET_NAME)
@@ -186,13 +190,13 @@ def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: 
 
 
 def test_router_stays_without_peers_while_a_container_needs_it_for_dns(
-    nodes: tuple[Node, Node], tmp_path: Path
+    nodes: tuple[MemberNode, MemberNode], tmp_path: Path
 ) -> None:
     left, right = nodes
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    plan = linked(nodes, {"": SUBNET})
+    plan = link_members(nodes, {"": SUBNET})
     web, db = left.serve("web"), right.serve("db")
-    told(nodes, plan)
+    exchange_names(nodes, plan)
     address = right.docker.inspect(db).priv_addr
     assert left.page(web, address) == "db"
     left.docker.leave_network(left.deployment)
@@ -203,20 +207,20 @@ def test_router_stays_without_peers_while_a_container_needs_it_for_dns(
 
 
 def test_subnet_used_by_the_machine_or_outside_its_pool_is_reported_as_taken(
-    nodes: tuple[Node, Node],
+    nodes: tuple[MemberNode, MemberNode],
 ) -> None:
     left, _ = nodes
     routed, foreign = IPv4Network("10.218.0.0/22"), IPv4Network("10.99.0.0/22")
     left.machine.inside.run("ip", "route", "add", "10.218.1.0/24", "via", left.machine.router)
     for subnet in (routed, foreign, IPv4Network("10.219.0.0/16")):
-        report = left.join(planned(nodes, {"": subnet}), guest=True)
+        report = left.join(make_subnet_plan(nodes, {"": subnet}), guest=True)
         assert (report.taken, report.public_key, left.containers()) == ((subnet,), None, [])
     # The owner's own plan may have it. Until something runs, the subnet can still change.
-    assert left.join(planned(nodes, {"": foreign})).taken == ()
-    assert left.join(planned(nodes, {"": SUBNET})).taken == ()
+    assert left.join(make_subnet_plan(nodes, {"": foreign})).taken == ()
+    assert left.join(make_subnet_plan(nodes, {"": SUBNET})).taken == ()
     web = left.serve("web")
     assert IPv4Address(left.docker.inspect(web).priv_addr) in SUBNET
-    report = left.join(planned(nodes, {"": foreign}))
+    report = left.join(make_subnet_plan(nodes, {"": foreign}))
     assert (report.taken, [one.segment.subnet for one in report.holdings]) == ((foreign,), [SUBNET])
     assert left.page(web, INTERNET) == "internet"
 
@@ -226,10 +230,10 @@ def tiers(nodes):
     """A proxy and an app on the left machine, and on the right one a database that is only in an internal network."""
     left, right = nodes
     left.networks = right.networks = (Network(**BACK),)
-    plan = linked(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
+    plan = link_members(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
     proxy, app = left.serve("proxy"), left.serve("app", in_networks=[BACK, DEFAULT])
     db = right.serve("db", in_networks=[BACK])
-    told(nodes, plan)
+    exchange_names(nodes, plan)
     return proxy, app, db
 
 
@@ -271,7 +275,7 @@ def test_a_router_without_peers_keeps_internal_networks_apart(nodes, tmp_path):
     left, right = nodes
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     left.networks = right.networks = (Network(**BACK),)
-    linked(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
+    link_members(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
     app, db = left.serve("app", in_networks=[BACK, DEFAULT]), left.serve("db", in_networks=[BACK])
     left.docker.leave_network(left.deployment)
     assert left.page(app, INTERNET_NAME) == "internet"
@@ -279,12 +283,12 @@ def test_a_router_without_peers_keeps_internal_networks_apart(nodes, tmp_path):
 
 
 def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
-    nodes: tuple[Node, Node],
+    nodes: tuple[MemberNode, MemberNode],
 ) -> None:
     left, right = nodes
-    plan = linked(nodes, {"": SUBNET})
+    plan = link_members(nodes, {"": SUBNET})
     web, old = left.serve("web"), right.serve("db")
-    plan = told(nodes, plan)
+    plan = exchange_names(nodes, plan)
     address = right.docker.inspect(old).priv_addr
     right.serve("db", "db~2")
     assert [str(one.address) for one in right.join(plan).names] == [address]  # the successor is not ready yet
@@ -294,17 +298,19 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     right.docker.apply_layout(right.deployment, layout)
     right.docker.remove(old)
     right.docker.apply_layout(right.deployment, layout)
-    told(nodes, plan)
+    exchange_names(nodes, plan)
     assert left.page(web, address) == "db~2"
     wait_for(lambda: left.page(web, "db") == "db~2", "the name of the successor")
 
 
-def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: tuple[Node, Node]) -> None:
+def test_a_restarted_container_and_a_killed_router_get_their_names_back(
+    nodes: tuple[MemberNode, MemberNode],
+) -> None:
     left, right = nodes
     web = left.serve("web")
-    plan = linked(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet})
+    plan = link_members(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet})
     db = right.serve("db")
-    plan = told(nodes, plan)
+    plan = exchange_names(nodes, plan)
     left.machine.client.api.restart(format_container_name(left.node, web), timeout=0)
     assert left.page(web, "db") == ""
     (router,) = (one for one in right.containers() if "dms.allocation" not in one["Labels"])
@@ -318,10 +324,10 @@ def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: t
     wait_for(mended, "the names", 60)
 
 
-def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
+def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[MemberNode, MemberNode]) -> None:
     left, _ = nodes
     web = left.serve("web")
-    left.join(planned(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet}))
+    left.join(make_subnet_plan(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet}))
     found = left.docker.inspect(web)
     own = ("sh", "-c", "httpd -p 127.0.0.9:8081 -h /tmp/www")
     assert left.docker.run_inside(web, own, timeout_s=20, max_bytes=100)[0] == 0
@@ -340,9 +346,11 @@ def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[Node, 
     assert within(neighbour.pid, fetch) == "web"
 
 
-def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tuple[Node, Node]) -> None:
+def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(
+    nodes: tuple[MemberNode, MemberNode],
+) -> None:
     _, right = nodes
-    right.join(planned(nodes, {"": SUBNET}))
+    right.join(make_subnet_plan(nodes, {"": SUBNET}))
     kept = right.request("sleep", "600", params={KEEP: True}, naming=InstanceNames("alloc", ("alloc",)))
     with right.machine.inside.entered():
         right.docker.start(kept)
@@ -358,10 +366,10 @@ def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tu
 
 
 def test_only_nodes_on_the_same_engine_have_the_same_engine_digest(
-    nodes: tuple[Node, Node], tmp_path: Path
+    nodes: tuple[MemberNode, MemberNode], tmp_path: Path
 ) -> None:
     left, right, twin = (
-        one.docker.check_availability().router for one in (*nodes, Node(nodes[0].machine, tmp_path))
+        one.docker.check_availability().router for one in (*nodes, MemberNode(nodes[0].machine, tmp_path))
     )
     assert left == twin != right
     assert right

@@ -18,9 +18,9 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import held, status
-from tests.integration.test_transfers import folders
-from tests.support.history import runs_on, twice
+from tests.integration.test_across import get_held_resources, get_status
+from tests.integration.test_transfers import list_volume_folders
+from tests.support.history import find_overlapping_runs, list_runs
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
@@ -85,11 +85,13 @@ class Journal:
         file.write_text(json.dumps({"version": "V1", "allocations": {"db": service}, "nodes": {"n": node}}))
         self.key = home.json("deploy", "-f", str(file), "--name", self.name, "--wait")["id"]
         self.large = random.Random(self.name).randbytes(18 * MIB)
-        (folders(first, self.name)[0] / "large").write_bytes(self.large)
+        (list_volume_folders(first, self.name)[0] / "large").write_bytes(self.large)
         self.watch(first)
 
     def watch(self, site: BedSite) -> None:
-        self.seen.append(self.stack.enter_context((folders(site, self.name)[0] / "rows").open("rb")))
+        self.seen.append(
+            self.stack.enter_context((list_volume_folders(site, self.name)[0] / "rows").open("rb"))
+        )
 
     def reached(self, phase: str) -> None:
         """Return as soon as the move is in a phase; straight from the database, without a word to the site."""
@@ -112,10 +114,13 @@ class Journal:
     def whole_on(self, site: BedSite) -> None:
         """Check that it runs there alone, with every row that was ever written, and that it never ran twice."""
         home = self.bed.sites[0]
-        wait_for(lambda: status(home, self.key) == "Running", what="Running", timeout_s=120)
+        wait_for(lambda: get_status(home, self.key) == "Running", what="Running", timeout_s=120)
         wanted = [int(one is site) for one in self.bed.sites]
-        wait_for(lambda: [len(held(one)[1]) for one in self.bed.sites] == wanted, what="one container")
-        (volume,) = folders(site, self.name)
+        wait_for(
+            lambda: [len(get_held_resources(one)[1]) for one in self.bed.sites] == wanted,
+            what="one container",
+        )
+        (volume,) = list_volume_folders(site, self.name)
         for file in self.seen:
             file.seek(0)
             rows = file.read()
@@ -124,8 +129,10 @@ class Journal:
         (own,) = site.home.glob(f"work/volumes/*/{self.name}_db_own_*")
         assert len((own / "starts").read_text().split()) >= 2
         label = f"{LABEL}.allocation"
-        runs = [run for one in self.bed.sites for run in runs_on(one.docker, self.began, time.time(), label)]
-        assert twice(run for run in runs if run.allocation.startswith(self.key)) == []
+        runs = [
+            run for one in self.bed.sites for run in list_runs(one.docker, self.began, time.time(), label)
+        ]
+        assert find_overlapping_runs(run for run in runs if run.allocation.startswith(self.key)) == []
 
     def gone_from(self, site: BedSite) -> None:
         pattern = f"work/volumes/*/{self.name}[._]*"
@@ -134,14 +141,18 @@ class Journal:
 
 @pytest.fixture
 def journal(idle: Bed, tmp_path: Path) -> Iterator[Journal]:
-    before = [held(site) for site in idle.sites]
+    before = [get_held_resources(site) for site in idle.sites]
     with ExitStack() as stack:
         journal = Journal(idle, f"journal{random.randrange(10**6)}", stack)
         journal.deploy(tmp_path)
         yield journal
     idle.mend()
     idle.sites[0].cli("shutdown", journal.key, "--wait")
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="empty ledgers", timeout_s=90)
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="empty ledgers",
+        timeout_s=90,
+    )
 
 
 @pytest.mark.ci
@@ -162,7 +173,7 @@ def test_a_move_that_is_cancelled_after_the_start_brings_back_what_was_written_t
     journal.bed.cli("slow", "site1-site3", "300")
     home.cli("move", journal.key, "--to", second.did)
     journal.reached("start")
-    wait_for(lambda: held(second)[1], what="its container", timeout_s=120, every_s=0.05)
+    wait_for(lambda: get_held_resources(second)[1], what="its container", timeout_s=120, every_s=0.05)
     journal.bed.cli("partition", "site1,site2|site3")
     journal.watch(second)
     home.cli("cancel", journal.key)

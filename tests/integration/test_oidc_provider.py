@@ -13,7 +13,7 @@ from django.core.cache import cache
 from django.test import Client
 
 from dmsweb.accounts.services import create_user
-from tests.support.oidc_process import RunningProvider, running_provider
+from tests.support.oidc_process import RunningProvider, run_oidc_provider
 from tests.unit.deployments.world import make_node
 
 LOGIN = "/account/oidc/oidc/login/"
@@ -23,7 +23,7 @@ LOGIN = "/account/oidc/oidc/login/"
 def provider(db: None, settings) -> Iterator[RunningProvider]:
     """A provider that the site is told about."""
     cache.clear()
-    with running_provider() as running:
+    with run_oidc_provider() as running:
         app = {"provider_id": "oidc", "name": "Acme", "client_id": "dms", "secret": "secret"}
         apps = [app | {"settings": {"server_url": running.url}}]
         settings.OIDC_NAME = "Acme"

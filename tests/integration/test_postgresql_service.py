@@ -17,14 +17,14 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.backup import databases
 from dmsweb.launch.service.postgresql import build_hba_rules, has_missed_address
 from tests.support.require import require
-from tests.support.services import postgres_cluster, wait_for
+from tests.support.services import run_postgres, wait_for
 
 
 @pytest.fixture
 def url():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    with postgres_cluster(port=port) as found:
+    with run_postgres(port=port) as found:
         yield found
 
 

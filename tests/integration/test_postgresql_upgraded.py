@@ -6,18 +6,18 @@ import pytest
 
 from dmsweb.testbed import release
 from tests.integration.test_containers_upgraded import run_release
-from tests.support.releases import V0_4, source_of
+from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
-from tests.support.services import postgres_cluster, postgres_database
+from tests.support.services import create_postgres_database, run_postgres
 from tests.support.site import running_site
 
 
 @pytest.mark.timeout(900)
 def test_a_backup_of_release_0_4_is_restored_after_the_upgrade(tmp_path):
     require("pg_dump")
-    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
     backup = str(tmp_path / "before.dmsbackup")
-    with postgres_cluster() as url, running_site({"DATABASE_URL": url}, start=False) as site:
+    with run_postgres() as url, running_site({"DATABASE_URL": url}, start=False) as site:
         run_release(site, source, "up", "--detach", "--port", "0")
         run_release(site, source, "user", "add", "kim")
         run_release(site, source, "backup", backup)
@@ -32,7 +32,7 @@ def test_a_backup_of_release_0_4_is_restored_after_the_upgrade(tmp_path):
         site.cli("down")
 
         # The manual's downgrade
-        site.environment = {"DATABASE_URL": postgres_database(url, "empty")}
+        site.environment = {"DATABASE_URL": create_postgres_database(url, "empty")}
         run_release(site, source, "site", "restore", backup, "--force")
         run_release(site, source, "up", "--detach", "--port", "0")
         users = json.loads(run_release(site, source, "user", "list", "--json"))["items"]

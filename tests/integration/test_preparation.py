@@ -32,9 +32,9 @@ from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.services import store_secret
 from dmsweb.client.files.scan import scan_into_bundle
 from node.models import Volume
-from tests.integration.docker_registry import Registry, push, registry
+from tests.integration.docker_registry import Registry, push, run_registry
 from tests.integration.docker_rig import wait_for
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.images import maintenance
@@ -57,7 +57,7 @@ Tree = dict[str, Any]
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
-    with registry(tmp_path_factory.mktemp("registry")) as made:
+    with run_registry(tmp_path_factory.mktemp("registry")) as made:
         yield made
         for found in docker_client.images.list():
             if any(name.startswith(f"{made.host}/") for name in found.attrs["RepoDigests"]):
@@ -65,7 +65,7 @@ def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 
 
 @pytest.fixture
-def owner(site: Site, docker_client: DockerClient) -> Iterator[Identity]:
+def owner(site: SteppedSite, docker_client: DockerClient) -> Iterator[Identity]:
     site.owner = world.make_owner()
     yield site.owner
     for execution in site.docker.list_executions(site.node.identity.did):
@@ -92,14 +92,14 @@ def uploaded(owner: Identity, tmp_path: Path) -> Callable[[str, str], str]:
 
 
 def app(*command: str, volume: tuple[Tree, ...] = (), **execution: Any) -> Tree:
-    tree = container(*command, depends_on=["gate"], volume=list(volume))
+    tree = make_container(*command, depends_on=["gate"], volume=list(volume))
     tree["execution"] |= execution
     return tree
 
 
-def unbegun(site: Site, tree: Tree) -> Allocation:
+def unbegun(site: SteppedSite, tree: Tree) -> Allocation:
     """Return an allocation without an attempt: it waits for another one, which starts with the worker's next turn."""
-    deployment = site.deploy({"gate": container("sleep", "600"), "app": tree})
+    deployment = site.deploy({"gate": make_container("sleep", "600"), "app": tree})
     rows = deployment.allocations.filter(name="app")
     allocation = select_allocation_relations(rows).get()
     assert (allocation.status, allocation.attempt, allocation.execution_id) == ("pending", 0, "")
@@ -137,7 +137,7 @@ def prepare(allocation: Allocation) -> None:
     preparation.prepare_attempt(InstanceWork(preview_next_attempt(allocation)))
 
 
-def start(site: Site, allocation: Allocation) -> None:
+def start(site: SteppedSite, allocation: Allocation) -> None:
     site.until(Allocation.objects.filter(pk=allocation.pk, status="running").exists, "the start")
 
 
@@ -145,7 +145,7 @@ def log(allocation: Allocation, **query: Any) -> str:
     return b"".join(AllocationLogs().read(allocation.pk, LogQuery(**query))).decode()
 
 
-def sh(site: Site, allocation: Allocation, line: str) -> str:
+def sh(site: SteppedSite, allocation: Allocation, line: str) -> str:
     key = Allocation.objects.get(pk=allocation.pk).execution_id
     code, said = site.docker.run_inside(key, ["sh", "-c", line], timeout_s=30, max_bytes=999)
     assert code == 0, said
@@ -164,18 +164,20 @@ def left_for_builds() -> list[Path]:
     return [one for name in ("built", "prepared") for one in settings.DMS_HOME.path("work", name).glob("*")]
 
 
-def test_a_missing_image_ends_the_allocation_with_its_cause(site: Site, store: Registry) -> None:
+def test_a_missing_image_ends_the_allocation_with_its_cause(site: SteppedSite, store: Registry) -> None:
     assert failure(unbegun(site, app("true", image=f"{store.host}/no/such:1"))).reason == "image_missing"
 
 
-def test_a_secret_that_was_deleted_ends_the_allocation(site: Site, owner: Identity) -> None:
+def test_a_secret_that_was_deleted_ends_the_allocation(site: SteppedSite, owner: Identity) -> None:
     store_secret("token", b"value", owner=owner, team=None, by=owner)
     allocation = unbegun(site, app("true", environment=["TOKEN=${secret:token}"]))
     Secret.objects.all().delete()
     assert "there is no secret 'token'" in failure(allocation).detail
 
 
-def test_the_log_has_the_output_of_a_failed_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
+def test_the_log_has_the_output_of_a_failed_build(
+    site: SteppedSite, uploaded: Callable[[str, str], str]
+) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo mistake $((6 * 7)); false\n")
     ended = failure(unbegun(site, app("true", image="app", build={"context": folder})))
     assert ended.reason == "build_failed"
@@ -184,7 +186,7 @@ def test_the_log_has_the_output_of_a_failed_build(site: Site, uploaded: Callable
 
 
 def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
-    site: Site, uploaded: Callable[[str, str], str], docker_client: DockerClient
+    site: SteppedSite, uploaded: Callable[[str, str], str], docker_client: DockerClient
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
     build = {"context": folder, "no_cache": True}
@@ -220,7 +222,7 @@ def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
 
 
 def test_prepared_build_that_never_starts_leaves_only_its_log(
-    site: Site, uploaded: Callable[[str, str], str]
+    site: SteppedSite, uploaded: Callable[[str, str], str]
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
     allocation = unbegun(site, app("true", image="app", build={"context": folder}))
@@ -228,14 +230,14 @@ def test_prepared_build_that_never_starts_leaves_only_its_log(
     assert left_for_builds()
     request_deployment_stop(allocation.deployment, "enough")
     site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
-    run.compare(site.node)
+    run.reconcile_executions(site.node)
     assert not left_for_builds()
     assert "built 42\n" in log(allocation) and "built 42\n" in log(allocation, follow=True)
 
 
 @pytest.mark.parametrize("by", ["tag", "digest"])
 def test_cleaning_keeps_a_prepared_image(
-    site: Site, store: Registry, docker_client: DockerClient, by: str
+    site: SteppedSite, store: Registry, docker_client: DockerClient, by: str
 ) -> None:
     name = f"{store.host}/{by}:1"
     push(docker_client, name)
@@ -253,7 +255,7 @@ def test_cleaning_keeps_a_prepared_image(
 
 
 def test_a_start_fetches_no_prepared_file_again(
-    site: Site,
+    site: SteppedSite,
     owner: Identity,
     uploaded: Callable[[str, str], str],
     monkeypatch: pytest.MonkeyPatch,
@@ -282,7 +284,7 @@ def test_a_start_fetches_no_prepared_file_again(
     assert sh(site, allocation, "cat /built/Dockerfile /shared/Dockerfile /own/Dockerfile").count("FROM") == 3
 
 
-def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
+def test_a_stop_ends_a_build(site: SteppedSite, uploaded: Callable[[str, str], str]) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo begun $((6 * 7)); sleep 600\n")
     allocation = unbegun(site, app("true", image="app", build={"context": folder}))
 
@@ -308,7 +310,7 @@ def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) ->
 
 
 def test_preparation_does_not_disturb_an_instance_on_the_same_volume(
-    site: Site, uploaded: Callable[[str, str], str]
+    site: SteppedSite, uploaded: Callable[[str, str], str]
 ) -> None:
     def version(text: str, *names: str) -> Tree:
         volumes = tuple({"type": "local", "src": name, "mount_destination": f"/{name}"} for name in names)
@@ -317,7 +319,7 @@ def test_preparation_does_not_disturb_an_instance_on_the_same_volume(
 
     old = unbegun(site, version("old", "data"))
     start(site, old)
-    running = row(old.deployment, "app").execution_id
+    running = get_allocation(old.deployment, "app").execution_id
 
     def seen() -> object:
         rows = list(Volume.objects.order_by("name").values_list("name", "charges"))

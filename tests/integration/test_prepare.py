@@ -14,7 +14,7 @@ import pytest
 from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import take_lock, write_json
-from tests.support.migrated import tables_give
+from tests.support.migrated import copy_into_home
 
 SCRIPT = """
 import json, sys
@@ -102,7 +102,7 @@ def test_the_database_of_a_later_release_is_refused_before_anything_is_written(t
     url = request.getfixturevalue("postgres_spare_url") if database == "postgresql" else ""
     environment = {**os.environ, "DMS_HOME": str(tmp_path), "DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
     environment |= {"DMS_TLS": "self", **({"DATABASE_URL": url} if url else {})}
-    tables_give(tmp_path, url)
+    copy_into_home(tmp_path, url)
 
     def run(*command: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -156,7 +156,7 @@ MigrationRecorder(connection).record_unapplied(*MigrationLoader(None).graph.leaf
 
 def test_a_command_does_not_migrate_under_a_running_site(tmp_path):
     environment = {**os.environ, "DMS_HOME": str(tmp_path), "DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
-    tables_give(tmp_path)
+    copy_into_home(tmp_path)
     subprocess.run([sys.executable, "-c", EARLIER], env=environment, check=True)
     home = Home(tmp_path)
     write_json(home.path("run", "site.json"), {"did": "did:key:z6Mk", "version": "0.2.0"})

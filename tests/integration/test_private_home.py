@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import deploy, ensemble, onboard_when_free, reached
+from tests.e2e.working import deploy, make_ensemble, onboard_when_free, wait_for_status
 from tests.support.require import require
 from tests.support.site import Site, running_site
 
@@ -40,8 +40,8 @@ def test_site_files_are_private_and_workloads_can_still_use_their_volumes() -> N
             onboard_when_free(site)
             volume = {"type": "local", "name": "kept", "src": "kept", "mount_destination": "/kept"}
             command = "cat /etc/passwd > /kept/file && cat /kept/file"
-            task = deploy(site, ensemble(command, kind="task", executor="process", volumes=[volume]))
-            reached(site, task, "Completed")
+            task = deploy(site, make_ensemble(command, kind="task", executor="process", volumes=[volume]))
+            wait_for_status(site, task, "Completed")
             assert open_to_others(site) == set()
             assert next(Path(site.home, "work", "volumes").glob("*/kept/file")).stat().st_size
             site.cli("down")

@@ -10,7 +10,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import publication, release
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 
 
 @pytest.fixture
@@ -105,7 +105,7 @@ def test_a_changed_release_is_refused(taken, postgres_spare_url, tmp_path, chang
 
 
 def test_unreachable_database_is_explained(taken, tmp_path):
-    url = f"postgresql://dms@127.0.0.1:{free_port()}/dms"
+    url = f"postgresql://dms@127.0.0.1:{find_free_port()}/dms"
     with pytest.raises(Refusal, match="database, which holds its release, does not answer"):
         publication.publish_release(url, made(tmp_path, "0.2.0-a", 1))
 

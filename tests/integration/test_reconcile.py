@@ -48,21 +48,21 @@ def command(*words: str) -> dict[str, Any]:
 
 def deploy(node: Node, kind: str, *words: str) -> Allocation:
     owner = world.make_owner()
-    tree = world.ensemble({"one": world.allocation(kind, **command(*words))})
-    deployment = world.submit(node, owner, tree)
+    tree = world.make_ensemble({"one": world.make_allocation(kind, **command(*words))})
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 
 
-def eventually(condition: Callable[[], bool], what: str) -> None:
+def wait_until(condition: Callable[[], bool], what: str) -> None:
     limit = time.monotonic() + WAIT_S
     while not condition():
         assert time.monotonic() < limit, f"never: {what}"
         time.sleep(0.05)
 
 
-def ended(row: Allocation) -> bool:
-    run.collect(row.execution_id)
+def has_ended(row: Allocation) -> bool:
+    run.collect_execution(row.execution_id)
     row.refresh_from_db()
     return row.status in states.ALLOCATION_TERMINAL
 
@@ -73,8 +73,8 @@ def status_of(row: Allocation) -> str:
 
 def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
     row = deploy(node, "task", "sh", "-c", "echo out; echo err >&2")
-    run.allocation_start(row.pk)
-    eventually(lambda: ended(row), "the task ended")
+    run.start_allocation(row.pk)
+    wait_until(lambda: has_ended(row), "the task ended")
     assert (row.status, row.exit_code) == ("completed", 0)
     assert status_of(row) == states.COMPLETED
     source = AllocationLogs()
@@ -87,12 +87,12 @@ def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
 
 def test_running_execution_is_adopted_by_a_new_worker(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     row.refresh_from_db()
     assert row.status == "running"
     registry._executors_by_process.clear()
-    run.compare(node)
-    run.take_up(node)
+    run.reconcile_executions(node)
+    run.resume_work(node)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 1)
     executor = registry.get_executors(node.identity.did)["process"]
@@ -101,39 +101,41 @@ def test_running_execution_is_adopted_by_a_new_worker(node: Node) -> None:
 
 def test_missed_exit_is_detected(node: Node) -> None:
     row = deploy(node, "service", "sh", "-c", "exit 3")
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
 
     def found() -> bool:
-        run.compare(node)
+        run.reconcile_executions(node)
         row.refresh_from_db()
         return row.status == "failed"
 
-    eventually(found, "the end was found")
+    wait_until(found, "the end was found")
     assert (row.reason, row.exit_code) == ("exit_code", 3)
     assert status_of(row) == states.FAILED
 
 
 def test_execution_without_an_allocation_is_removed(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    run.allocation_start(row.pk)
+    run.start_allocation(row.pk)
     Allocation.objects.filter(pk=row.pk).update(status="terminated")
     executor = registry.get_executors(node.identity.did)["process"]
     assert executor.inspect(row.execution_id).state == ExecutionState.RUNNING
-    run.compare(node)
+    run.reconcile_executions(node)
     assert executor.inspect(row.execution_id).state == ExecutionState.GONE
 
 
 def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node: Node) -> None:
-    service = world.allocation("service", **command("sh", "-c", "echo before; sleep 600"))
+    service = world.make_allocation("service", **command("sh", "-c", "echo before; sleep 600"))
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": service}, nodes=nodes))
-    run.take_up(node)
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": service}, nodes=nodes)
+    )
+    run.resume_work(node)
     old = deployment.allocations.get()
 
     def log_of(row: Allocation) -> bytes:
         return b"".join(AllocationLogs().read(row.pk, LogQuery(stream="stdout", attempt=row.attempt)))
 
-    eventually(lambda: log_of(old) == b"before\n", "it has written")
+    wait_until(lambda: log_of(old) == b"before\n", "it has written")
     Node.objects.update(lost_at=timezone.now() - timedelta(hours=1))
     assert deployment_advance(deployment.pk) == states.UPDATING
     reconciliation.remove_orphaned_executions(node)
@@ -142,23 +144,23 @@ def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node
     # Its next instance may well come to the same node.
     handle_node_heartbeat(node, timezone.now())
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
-    run.take_up(node)
-    run.compare(node)
+    run.resume_work(node)
+    run.reconcile_executions(node)
     new = deployment.allocations.get()
     assert (new.replaces, new.status, status_of(new)) == (old, "running", states.RUNNING)
     assert [one.allocation_id for one in executor.list_executions(node.identity.did)] == [new.pk]
-    eventually(lambda: log_of(new) == b"before\n", "the new one has written")
+    wait_until(lambda: log_of(new) == b"before\n", "the new one has written")
 
 
 def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    run.take_up(node)
+    run.resume_work(node)
     row.refresh_from_db()
     assert row.status == "running"
     assert status_of(row) == states.RUNNING
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
-    run.take_up(node)
-    run.take_up(node)
+    run.resume_work(node)
+    run.resume_work(node)
     row.refresh_from_db()
     assert row.status == "terminated"
     assert status_of(row) == states.COMPLETED
@@ -183,13 +185,13 @@ def test_concurrent_messages_start_an_allocation_once(node: Node) -> None:
     executor = registry.get_executors(node.identity.did)["process"]
     assert len(executor.list_executions(node.identity.did)) == 1
     assert row.events.filter(text__contains="started").count() == 1
-    eventually(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
+    wait_until(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
 
 
 def test_missing_command_fails_with_its_name(node: Node) -> None:
     row = deploy(node, "task", "no-such-program")
-    run.allocation_start(row.pk)
-    eventually(lambda: ended(row), "the start failed")
+    run.start_allocation(row.pk)
+    wait_until(lambda: has_ended(row), "the start failed")
     assert row.status == "failed"
     assert "no-such-program" in row.detail
     deployment = Deployment.objects.get(pk=row.deployment_id)
@@ -199,18 +201,20 @@ def test_missing_command_fails_with_its_name(node: Node) -> None:
 
 def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
     restart = {"failure_recovery": "one_for_one", "restart": {"max": 1, "backoff": "100ms"}}
-    tree = world.ensemble({"one": world.allocation("service", **command("sh", "-c", "exit 3"), **restart)})
-    deployment = world.submit(node, world.make_owner(), tree)
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service", **command("sh", "-c", "exit 3"), **restart)}
+    )
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
 
     def failed() -> bool:
-        run.take_up(node)
-        run.compare(node)
+        run.resume_work(node)
+        run.reconcile_executions(node)
         row.refresh_from_db()
         return row.status == "failed"
 
-    eventually(failed, "it was given up")
+    wait_until(failed, "it was given up")
     assert list(row.attempts.values_list("number", "cause", "exit_code")) == [
         (1, "exit_code", 3),
         (2, "exit_code", 3),

@@ -20,7 +20,7 @@ from deployments.rules import states
 from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import create_user
 from tests.integration.docker_rig import wait_for
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from workers.executors.base import Execution, ExecutionState
 from workers.executors.registry import resolve_container_name
 
@@ -60,7 +60,7 @@ ONE, ALL, REST = ("b",), ("a", "b", "c"), ("b", "c")
 
 
 def serving(**more: Any) -> dict[str, Any]:
-    return container("sh", "-c", LINE, healthcheck=CHECK, resources=SMALL, restart=OFTEN) | more
+    return make_container("sh", "-c", LINE, healthcheck=CHECK, resources=SMALL, restart=OFTEN) | more
 
 
 def chain(**more: Any) -> dict[str, Any]:
@@ -90,7 +90,7 @@ def by_supervisor(strategy: str) -> dict[str, Any]:
     }
 
 
-def fail(site: Site, engine: DockerClient, victim: Allocation, how: str) -> None:
+def fail(site: SteppedSite, engine: DockerClient, victim: Allocation, how: str) -> None:
     inside = FAILURES[how][0]
     if inside:
         site.docker.run_inside(victim.execution_id, ["sh", "-c", inside], timeout_s=60, max_bytes=99)
@@ -107,7 +107,7 @@ def attempt_of(one: Allocation, number: int) -> AllocationAttempt:
     return one.attempts.get(number=number)
 
 
-def running(site: Site, deployment: Deployment) -> dict[str, Execution]:
+def running(site: SteppedSite, deployment: Deployment) -> dict[str, Execution]:
     found = site.docker.list_executions(site.node.identity.did)
     return {
         one.allocation_id.rpartition(".")[2]: site.docker.inspect(one.execution_id)
@@ -151,7 +151,7 @@ def in_order(
 
 
 @pytest.fixture
-def owner(site: Site) -> Client:
+def owner(site: SteppedSite) -> Client:
     """Return the browser of the person who deploys here."""
     person = create_user("alice")
     site.owner = ensure_user_identity(person)
@@ -171,14 +171,18 @@ def owner(site: Site) -> Client:
     ],
 )
 def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
-    site: Site, docker_client: DockerClient, owner: Client, tree: dict[str, Any], expected: tuple[str, ...]
+    site: SteppedSite,
+    docker_client: DockerClient,
+    owner: Client,
+    tree: dict[str, Any],
+    expected: tuple[str, ...],
 ) -> None:
     deployment = site.deploy(**tree)
     site.until(lambda: well(deployment), "everything is healthy")
     for how, (_, cause, words) in FAILURES.items():
         before, ran = rows_of(deployment), running(site, deployment)
         fail(site, docker_client, before["b"], how)
-        site.until(lambda: row(deployment, "b").attempt > before["b"].attempt, f"b {how}")  # noqa: B023
+        site.until(lambda: get_allocation(deployment, "b").attempt > before["b"].attempt, f"b {how}")  # noqa: B023
         site.until(lambda: well(deployment), f"everything is healthy again after b {how}")
         after, runs = rows_of(deployment), running(site, deployment)
 
@@ -209,7 +213,9 @@ def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
         assert words in page
 
 
-def test_allocation_that_stays_down_does_not_restart_others(site: Site, docker_client: DockerClient) -> None:
+def test_allocation_that_stays_down_does_not_restart_others(
+    site: SteppedSite, docker_client: DockerClient
+) -> None:
     names = [name.replace(" ", "-") for name in FAILURES]
     tree = {name: serving(failure_recovery="stay_down", restart=None) for name in [*names, "by"]}
     for one in tree.values():

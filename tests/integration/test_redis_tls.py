@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.tls_proxy import TlsProxy
 
 # Each kind of client asks the Redis of the site's settings for a sign of life, as the site's own processes do.
@@ -54,7 +54,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Pat
     """A Redis with a certificate that no authority of this machine knows: its address, and the certificate."""
     folder = tmp_path_factory.mktemp("redis-tls")
     proxy = TlsProxy(folder)  # only for its certificate
-    port = free_port()
+    port = find_free_port()
     command = [
         require("system_redis"),
         "--port",

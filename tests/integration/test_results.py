@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.integration.test_secrets import VALUE, found_in
+from tests.integration.test_secrets import VALUE, find_leaking_files
 from tests.support.testbed import Bed, BedSite
 
 IMAGE = "dms.local/base:1"
@@ -101,7 +101,7 @@ def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: 
             site.read(f"/{what}/", limit=200) for what in ("audit", "events", "deployments", "allocations")
         ]
         assert VALUE not in json.dumps(told)
-        assert found_in(site, tmp_path / f"backup{number}") == []
+        assert find_leaking_files(site, tmp_path / f"backup{number}") == []
 
 
 def test_ensemble_uploads_a_folder_and_reports_where_its_results_are(idle: Bed, tmp_path: Path) -> None:

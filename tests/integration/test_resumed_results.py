@@ -19,7 +19,7 @@ from deployments.models import Allocation
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
 from tests.integration.test_log_to_its_end import executor, node
-from tests.integration.test_reconcile import ended, eventually
+from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner
 from tests.unit.deployments import world
 from workers.images.base import REFERENCE
@@ -50,18 +50,18 @@ def build_job(owner, script=TRAIN, results=("out",), **fields):
         "files": [{"path": "/work", "bundle": builder.finish().digest, "read_only": False}],
     }
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    job = world.allocation(
+    job = world.make_allocation(
         resources=resources, executor="docker", execution=execution, results=list(results), **fields
     )
-    return world.ensemble({"one": job})
+    return world.make_ensemble({"one": job})
 
 
 def run_attempt(deployment):
     """Run the requested attempt to its end, and return the instance."""
     deployment_advance(deployment.pk)
     job = deployment.allocations.get()
-    runner.allocation_start(job.pk)
-    eventually(lambda: ended(job), "the job ended")
+    runner.start_allocation(job.pk)
+    wait_until(lambda: has_ended(job), "the job ended")
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment.allocations.get()
@@ -81,14 +81,14 @@ def apply(deployment, tree, *, resume):
         deployment, deployment.owner, parse_ensemble_document(tree).require_ensemble(), source=""
     )
     apply_version_change(change, now=timezone.now(), resume=resume)
-    eventually(lambda: deployment_advance(deployment.pk) == "Provisioning", "the new version was placed")
+    wait_until(lambda: deployment_advance(deployment.pk) == "Provisioning", "the new version was placed")
     return run_attempt(deployment)
 
 
 @pytest.fixture
 def failed(node):
     owner = world.make_owner()
-    deployment = world.submit(node, owner, build_job(owner))
+    deployment = world.submit_ensemble(node, owner, build_job(owner))
     assert read_output(run_attempt(deployment)) == "found uploaded"
     return deployment
 
@@ -125,7 +125,7 @@ def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_st
 
 def test_checkpoint_restores_the_results_by_path(failed, node):
     digest, note = make_checkpoint(failed.allocations.get())
-    elsewhere = world.submit(node, failed.owner, build_job(failed.owner, results=["logs", "out"]))
+    elsewhere = world.submit_ensemble(node, failed.owner, build_job(failed.owner, results=["logs", "out"]))
     deployment_advance(elsewhere.pk)
     elsewhere.instances.update(checkpoint=digest)
     assert (read_output(run_attempt(elsewhere)), note) == ("found epoch0", "")
@@ -140,7 +140,9 @@ def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(fail
 def test_start_is_refused_while_only_the_container_has_all_results(node, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     owner = world.make_owner()
-    deployment = world.submit(node, owner, build_job(owner, "head -c 99999 /dev/zero > out/large; exit 1"))
+    deployment = world.submit_ensemble(
+        node, owner, build_job(owner, "head -c 99999 /dev/zero > out/large; exit 1")
+    )
     run_attempt(deployment)
     with pytest.raises(Refusal, match="are incomplete: 1 file of /work/out is missing"):
         start(deployment, resume=True)

@@ -21,8 +21,16 @@ from deployments.access.subnet.rules.wire import (
     Way,
 )
 from dmsweb.testbed.shell import run_program
-from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
+from tests.support.routers import (
+    Guest,
+    Mesh,
+    create_mesh,
+    fetch_word,
+    get_namespace,
+    is_echoed,
+    list_reachable,
+)
+from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 
 SUBNETS = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
 
@@ -31,7 +39,7 @@ SUBNETS = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
 class Rig:
     """`web` and `api` run on the public machine, `cache` and `db` behind NAT. Only `api` and `db` are in `back`."""
 
-    world: World
+    world: MachineNetwork
     mesh: Mesh
     home: Path
     web: Guest
@@ -43,7 +51,7 @@ class Rig:
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
     home = tmp_path_factory.mktemp("homes")
-    with world("", "cone") as made, mesh(made.machines, home, SUBNETS) as network:
+    with create_machines("", "cone") as made, create_mesh(made.machines, home, SUBNETS) as network:
         public, hidden = network.sides
         near = network.guest(public, "web"), network.guest(public, "api", "", "back")
         far = network.guest(hidden, "cache"), network.guest(hidden, "db", "back")
@@ -52,7 +60,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 
 def test_containers_reach_each_other_both_ways_under_their_own_addresses(rig):
-    assert (fetched(rig.web.inside, rig.cache.address), fetched(rig.cache.inside, rig.web.address)) == (
+    assert (fetch_word(rig.web.inside, rig.cache.address), fetch_word(rig.cache.inside, rig.web.address)) == (
         "cache",
         "web",
     )
@@ -61,16 +69,16 @@ def test_containers_reach_each_other_both_ways_under_their_own_addresses(rig):
 
 @pytest.mark.parametrize("size", [1_400, 65_000])
 def test_the_first_large_datagram_arrives(rig, size):
-    assert echoed(rig.web.inside, rig.cache.address, size)
-    assert echoed(rig.cache.inside, rig.web.address, size)
+    assert is_echoed(rig.web.inside, rig.cache.address, size)
+    assert is_echoed(rig.cache.inside, rig.web.address, size)
 
 
 def test_traffic_between_machines_is_encrypted(rig):
     with rig.world.internet.entered():
         tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     with tap:
-        assert fetched(rig.web.inside, rig.cache.address) == "cache"
-        assert fetched(rig.world.machines[0].inside, INTERNET) == ""
+        assert fetch_word(rig.web.inside, rig.cache.address) == "cache"
+        assert fetch_word(rig.world.machines[0].inside, INTERNET) == ""
         tap.settimeout(5)
         seen = b""
         while IPv4Address(INTERNET).packed not in seen:
@@ -136,18 +144,18 @@ def test_old_address_forwards_to_its_holder_from_both_machines(rig):
     rig.mesh.extra = {"forwards": (AddressForward(old=old, new=rig.cache.address),)}
     neighbour = rig.mesh.guest(rig.mesh.sides[1], "neighbour")
     rig.mesh.apply()
-    assert [fetched(guest.inside, old) for guest in (rig.web, neighbour)] == ["cache", "cache"]
+    assert [fetch_word(guest.inside, old) for guest in (rig.web, neighbour)] == ["cache", "cache"]
     rig.mesh.extra = {}
     rig.mesh.apply()
-    assert fetched(rig.web.inside, old, 1) == ""
+    assert fetch_word(rig.web.inside, old, 1) == ""
 
 
 def test_the_machine_itself_is_a_member_only_when_the_plan_says_so(rig):
     side = rig.mesh.sides[0]
-    assert fetched(side.machine.inside, rig.cache.address, 1) == ""
+    assert fetch_word(side.machine.inside, rig.cache.address, 1) == ""
     side.host = True
     rig.mesh.apply()
-    assert fetched(side.machine.inside, rig.cache.address) == "cache"
+    assert fetch_word(side.machine.inside, rig.cache.address) == "cache"
     assert rig.cache.arrivals[-1].sender == str(side.shares[""].router)
     side.host = False
 
@@ -165,7 +173,7 @@ def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
         rig.world.cut(public.machine, hidden.machine)
         rig.mesh.apply_at(public, plan.model_copy(update={"members": members}))
         first = printer.recv(2048)
-        echoed(rig.web.inside, rig.cache.address, timeout_s=0.1)
+        is_echoed(rig.web.inside, rig.cache.address, timeout_s=0.1)
         assert {(data[0], len(data)) for data in (first, printer.recv(2048))} == {(1, 148)}
     rig.mesh.linked(Way.NONE)
     rig.world.heal()
@@ -202,7 +210,7 @@ def test_router_does_not_forward_peers_or_containers_out_of_their_segment(rig):
     public = rig.world.machines[0]
     subnets = {"": "10.216.12.0/22", "back": "10.216.16.0/22"}
     with (
-        mesh([public], rig.home, subnets) as other,
+        create_mesh([public], rig.home, subnets) as other,
         public.inside.serving("machine"),
         public.lan.serving("printer"),
         rig.world.internet.serving("internet"),
@@ -223,27 +231,27 @@ def test_router_does_not_forward_peers_or_containers_out_of_their_segment(rig):
         peer = rig.world.machines[1].inside
         routed = [address for name, address in outside.items() if name not in ("other segment", "gateway")]
         other.client(side, peer, *routed)
-        assert reached(peer, {"own": own.address, **outside}) == {"own"}
+        assert list_reachable(peer, {"own": own.address, **outside}) == {"own"}
         # The guest of a virtual machine has root, too, and may choose the router as its gateway.
         with own.inside.entered():
             run_program("ip", "route", "replace", "default", "via", str(side.shares[""].router))
         del outside["gateway"]
-        assert reached(own.inside, {**outside, "other deployment": rig.web.address}) == set()
+        assert list_reachable(own.inside, {**outside, "other deployment": rig.web.address}) == set()
         opened(other.router(side))
-        assert reached(own.inside, outside) == set(outside)
-        assert reached(peer, {**outside, "gateway": other.subnets[""][1]}) == {*outside, "gateway"}
+        assert list_reachable(own.inside, outside) == set(outside)
+        assert list_reachable(peer, {**outside, "gateway": other.subnets[""][1]}) == {*outside, "gateway"}
 
 
 def test_a_peer_cannot_send_from_an_address_of_another_member(rig):
     hidden = rig.mesh.sides[1]
-    inside, stolen = namespace_of(rig.mesh.router(hidden)), rig.mesh.subnets[""][-30]
+    inside, stolen = get_namespace(rig.mesh.router(hidden)), rig.mesh.subnets[""][-30]
     before = len(rig.web.arrivals)
     for sender in (stolen, hidden.shares[""].router):
         with inside.entered(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as link:
             link.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
             link.bind((str(sender), 0))
             link.sendto(b"from whom", (str(rig.web.address), 8080))
-    assert echoed(inside, rig.web.address)
+    assert is_echoed(inside, rig.web.address)
     assert {one.sender for one in rig.web.arrivals[before:]} == {str(hidden.shares[""].router)}
 
 
@@ -251,15 +259,15 @@ def test_a_client_reaches_all_machines_and_names_through_one_router_until_it_is_
     public = rig.mesh.sides[0]
     laptop = rig.world.internet
     address = rig.mesh.client(public, laptop)
-    assert [fetched(laptop, guest.address) for guest in (rig.web, rig.cache)] == ["web", "cache"]
+    assert [fetch_word(laptop, guest.address) for guest in (rig.web, rig.cache)] == ["web", "cache"]
     assert rig.cache.arrivals[-1].sender == str(address)
-    assert fetched(laptop, rig.db.address, 1) == ""
+    assert fetch_word(laptop, rig.db.address, 1) == ""
     answer = laptop.run("busybox", "nslookup", "-type=a", "cache.internal", str(public.shares[""].router))
     assert f"Address: {rig.cache.address}" in answer
     rig.mesh.until(lambda: [link.way for link in public.report.links] == [Way.DIRECT] * 2)
     rig.mesh.clients.clear()
     rig.mesh.apply()
-    assert fetched(laptop, rig.web.address, 1) == ""
+    assert fetch_word(laptop, rig.web.address, 1) == ""
 
 
 def test_a_router_at_rest_takes_less_than_ten_megabytes(rig):

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 import pytest
 
 from deployments.access.subnet.rules.wire import Relay, Way
-from tests.support.plans import contradictory_plan
-from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of
+from tests.support.plans import make_contradictory_plan
+from tests.support.routers import Guest, Mesh, create_mesh, fetch_word, get_namespace, is_echoed
 from tests.support.services import wait_for
-from tests.support.world import World, world
+from tests.support.world import MachineNetwork, create_machines
 from workers.network.router.keys import PORTS_VARIABLE
 
 # WireGuard alone needs 15 s to give up a dead session.
@@ -37,19 +37,21 @@ def streamed(sender: Guest, receiver: Guest) -> int:
 
 def carries_everything(left: Guest, right: Guest) -> bool:
     pairs = ((left, right), (right, left))
-    datagrams = [echoed(one.inside, other.address, size) for one, other in pairs for size in (1_400, 65_000)]
+    datagrams = [
+        is_echoed(one.inside, other.address, size) for one, other in pairs for size in (1_400, 65_000)
+    ]
     return all(datagrams) and all(streamed(*pair) == STREAM_BYTES for pair in pairs)
 
 
 @dataclass
 class Pair:
-    world: World
+    world: MachineNetwork
     mesh: Mesh
     left: Guest
     right: Guest
 
     def answers(self) -> bool:
-        return fetched(self.left.inside, self.right.address, 0.5) == "right"
+        return fetch_word(self.left.inside, self.right.address, 0.5) == "right"
 
     def mended(self) -> float:
         return self.mesh.until(self.answers)
@@ -58,14 +60,14 @@ class Pair:
 @pytest.fixture(
     scope="module", params=[pytest.param("", marks=pytest.mark.soak), "cone"], ids=["public", "behind_nat"]
 )
-def two(request: pytest.FixtureRequest) -> Iterator[World]:
-    with world("", request.param) as made:
+def two(request: pytest.FixtureRequest) -> Iterator[MachineNetwork]:
+    with create_machines("", request.param) as made:
         yield made
 
 
 @pytest.fixture
 def pair(two, tmp_path) -> Iterator[Pair]:
-    with mesh(two.machines, tmp_path) as network:
+    with create_mesh(two.machines, tmp_path) as network:
         guests = network.guest(network.sides[0], "left"), network.guest(network.sides[1], "right")
         network.linked()
         yield Pair(two, network, *guests)
@@ -115,7 +117,7 @@ def test_a_router_comes_back_after_its_engine(pair):
     pair.world.machines[1].engine_restart()
     pair.right.container.start()
     pair.mesh.apply()
-    with namespace_of(pair.right.container).serving("right"):
+    with get_namespace(pair.right.container).serving("right"):
         assert pair.mended() < MENDED_S
 
 
@@ -139,7 +141,7 @@ def test_large_packets_cross_a_low_mtu_path_without_icmp(pair):
 
 def test_a_router_takes_a_free_port_of_the_range_or_says_that_there_is_none(two, tmp_path, monkeypatch):
     machine = two.machines[0]
-    with machine.inside.serving("other", 15_000), mesh([machine], tmp_path) as network:
+    with machine.inside.serving("other", 15_000), create_mesh([machine], tmp_path) as network:
         (side,) = network.sides
         monkeypatch.setenv(PORTS_VARIABLE, "15000")
         report = side.routers.apply(network.id, side.id, network.plan(), side.bridges, side.hosts)
@@ -149,7 +151,7 @@ def test_a_router_takes_a_free_port_of_the_range_or_says_that_there_is_none(two,
 
 
 def test_two_members_behind_nat_connect_at_the_addresses_a_third_member_observes(tmp_path):
-    with world("cone", "cone", "") as made, mesh(made.machines, tmp_path) as network:
+    with create_machines("cone", "cone", "") as made, create_mesh(made.machines, tmp_path) as network:
         left, right = network.guest(network.sides[0], "left"), network.guest(network.sides[1], "right")
         network.linked()
         made.cut(made.machines[0], made.machines[2])
@@ -157,23 +159,26 @@ def test_two_members_behind_nat_connect_at_the_addresses_a_third_member_observes
 
 
 def test_third_member_relays_traffic_that_it_cannot_decrypt(tmp_path):
-    with world("symmetric", "symmetric", "") as made, mesh(made.machines, tmp_path) as network:
+    with (
+        create_machines("symmetric", "symmetric", "") as made,
+        create_mesh(made.machines, tmp_path) as network,
+    ):
         first, second, third = network.sides
         left, right = network.guest(first, "left"), network.guest(second, "right")
         network.linked(Way.DIRECT, 0, 2)
         network.linked(Way.DIRECT, 1, 2)
-        assert (fetched(left.inside, right.address), network.ways(first, second)) == ("", {Way.NONE})
+        assert (fetch_word(left.inside, right.address), network.ways(first, second)) == ("", {Way.NONE})
         network.extra = {"relays": (Relay(left=first.id, right=second.id, by=third.id),)}
         assert network.linked(Way.RELAYED) < MENDED_S
         assert carries_everything(left, right)
-        with namespace_of(network.router(third)).entered():
+        with get_namespace(network.router(third)).entered():
             tap = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(3))
         with tap:
             tap.bind(("wg0", 3))
             tap.settimeout(5)
-            assert fetched(left.inside, right.address) == "right"
+            assert fetch_word(left.inside, right.address) == "right"
             # The third member can read what is meant for its own router. This also ends the recording.
-            echoed(left.inside, third.shares[""].router, timeout_s=0.1)
+            is_echoed(left.inside, third.shares[""].router, timeout_s=0.1)
             seen = b""
             while left.address.packed + third.shares[""].router.packed not in seen:
                 seen += tap.recv(1 << 16)
@@ -184,7 +189,7 @@ def test_third_member_relays_traffic_that_it_cannot_decrypt(tmp_path):
 
 
 def test_relayed_pair_returns_to_the_direct_path_when_it_recovers(tmp_path):
-    with world("", "", "") as made, mesh(made.machines, tmp_path) as network:
+    with create_machines("", "", "") as made, create_mesh(made.machines, tmp_path) as network:
         first, second, third = network.sides
         left, right = network.guest(first, "left"), network.guest(second, "right")
         made.cut(first.machine, second.machine)
@@ -193,16 +198,18 @@ def test_relayed_pair_returns_to_the_direct_path_when_it_recovers(tmp_path):
         made.heal()
         network.linked(Way.DIRECT)
         made.cut(first.machine, third.machine)
-        assert fetched(left.inside, right.address) == "right"
+        assert fetch_word(left.inside, right.address) == "right"
 
 
 def test_a_router_loads_plans_that_contradict_themselves(tmp_path):
     subnets = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
-    with world("") as made, mesh(made.machines, tmp_path, subnets) as network:
+    with create_machines("") as made, create_mesh(made.machines, tmp_path, subnets) as network:
         (side,) = network.sides
         guest = network.guest(side, "own")
         sound = network.plan()
         for seed in range(25):
-            assert network.apply_at(side, contradictory_plan(random.Random(seed), sound)).public_key, seed
+            assert network.apply_at(side, make_contradictory_plan(random.Random(seed), sound)).public_key, (
+                seed
+            )
         network.apply_at(side, sound)
         assert guest.lookup("own.internal") == {str(guest.address)}

@@ -11,11 +11,11 @@ import docker
 import pytest
 
 from dmsweb.testbed.shell import run_program
-from tests.integration.test_memberships import SUBNET, Node, linked, told
+from tests.integration.test_memberships import SUBNET, MemberNode, exchange_names, link_members
 from tests.launcher.newer.running import newer_engine
 from tests.support.namespaces import Namespace
 from tests.support.require import require
-from tests.support.routers import echoed, fetched, mesh
+from tests.support.routers import create_mesh, fetch_word, is_echoed
 from workers.images import base
 from workers.network.names import routes
 
@@ -56,15 +56,15 @@ def machines() -> Iterator[list[SimpleNamespace]]:
 
 
 def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_path):
-    with mesh(machines, tmp_path, {"": "10.216.4.0/22", "back": "10.216.8.0/22"}) as network:
+    with create_mesh(machines, tmp_path, {"": "10.216.4.0/22", "back": "10.216.8.0/22"}) as network:
         left, right = (network.guest(side, f"on-{side.id}", "", "back") for side in network.sides)
         network.linked()
         assert left.run("wget", "-qO-", "http://on-podman.internal:8080/") == "on-podman\n"
         assert right.run("wget", "-qO-", "http://on-docker-28:8080/") == "on-docker-28\n"
-        assert echoed(left.inside, right.address, 65_000)
+        assert is_echoed(left.inside, right.address, 65_000)
         for side in network.sides:
             network.router(side).kill()
-            assert network.until(lambda: fetched(left.inside, right.address, 0.5)) < 20
+            assert network.until(lambda: fetch_word(left.inside, right.address, 0.5)) < 20
     assert [side.machine.client.networks.list(filters={"label": "dms.node"}) for side in network.sides] == [
         [],
         [],
@@ -74,12 +74,12 @@ def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_pat
 def test_containers_on_newer_engines_find_the_names_of_another_machine(machines, tmp_path, monkeypatch):
     monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
     monkeypatch.setenv("DMS_PRIVATE_SUBNETS", str(SUBNET))
-    nodes = [Node(one, tmp_path / one.plan.name, "d" * 32) for one in machines]
+    nodes = [MemberNode(one, tmp_path / one.plan.name, "d" * 32) for one in machines]
     for first, second in (nodes, nodes[::-1]):
         older = first.serve("older")
-        plan = linked(nodes, {"": SUBNET})
+        plan = link_members(nodes, {"": SUBNET})
         newer = second.serve("newer")
-        told(nodes, plan)
+        exchange_names(nodes, plan)
         for node, asker in ((first, older), (second, newer)):
             assert [node.page(asker, name) for name in ("older", "newer.internal")] == ["older", "newer"], (
                 node.id

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.routers import mesh, reached
-from tests.support.world import world
+from tests.support.routers import create_mesh, list_reachable
+from tests.support.world import create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.router.routers import Routers
 
 
 def test_routers_of_two_sites_on_one_machine_are_isolated(tmp_path: Path) -> None:
     with (
-        world("", "cone") as made,
-        mesh(made.machines, tmp_path) as first,
-        mesh(made.machines, tmp_path, {"": "10.216.8.0/22"}) as second,
+        create_machines("", "cone") as made,
+        create_mesh(made.machines, tmp_path) as first,
+        create_mesh(made.machines, tmp_path, {"": "10.216.8.0/22"}) as second,
     ):
         shared = second.sides[0]
         engine = Engine({"DOCKER_HOST": shared.machine.docker_host})
@@ -26,10 +26,10 @@ def test_routers_of_two_sites_on_one_machine_are_isolated(tmp_path: Path) -> Non
         try:
             first.linked()
             second.linked()
-            assert reached(far.inside, targets) == {"first"}
-            assert reached(other_far.inside, targets) == {"second"}
+            assert list_reachable(far.inside, targets) == {"first"}
+            assert list_reachable(other_far.inside, targets) == {"second"}
             assert shared.routers.list_deployments() == [second.id]
         finally:
             shared.routers.remove(second.id)
-        assert reached(other_far.inside, targets) == set()
-        assert reached(far.inside, targets) == {"first"}
+        assert list_reachable(other_far.inside, targets) == set()
+        assert list_reachable(far.inside, targets) == {"first"}

@@ -11,7 +11,7 @@ from typing import Any
 
 import docker
 
-from tests.integration.test_across import deploy, peer_of, written
+from tests.integration.test_across import deploy, get_peer_id, write_ensemble
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
@@ -48,14 +48,16 @@ def ensemble(peer: str) -> dict[str, Any]:
     return {"allocations": {"job": job}, "nodes": {"there": {"allocations": ["job"], "peer": peer}}}
 
 
-def files(folder: Path) -> Iterator[Path]:
+def list_files(folder: Path) -> Iterator[Path]:
     return (path for path in folder.rglob("*") if path.is_file() and not path.is_symlink())
 
 
-def found_in(site: BedSite, backup: Path) -> list[str]:
+def find_leaking_files(site: BedSite, backup: Path) -> list[str]:
     """Return the files of a site, and of its backup, that contain a part of a value."""
     needles = [VALUE.encode(), KEY.splitlines()[1].encode()]
-    found = [str(path) for path in files(site.home) if any(needle in path.read_bytes() for needle in needles)]
+    found = [
+        str(path) for path in list_files(site.home) if any(needle in path.read_bytes() for needle in needles)
+    ]
     site.cli("backup", str(backup), "--logs")
     with tarfile.open(backup) as archive:
         for member in archive:
@@ -71,7 +73,7 @@ def test_only_the_workload_gets_the_values(idle: Bed, tmp_path: Path) -> None:
     (tmp_path / "key").write_text(KEY)
     one.cli("secret", "set", "KEY", "--file", str(tmp_path / "key"))
     for site in (one, two):
-        key = deploy(one, written(tmp_path, ensemble(peer_of(site))))["id"]
+        key = deploy(one, write_ensemble(tmp_path, ensemble(get_peer_id(site))))["id"]
         wait_for(lambda key=key: one.json("show", key)["status"] == "Completed", what="its end", timeout_s=60)
         assert one.json("show", key)["allocations"][0]["exit_code"] == 0
         assert one.cli("logs", key, "--stream", "stdout").stdout == SHOWN
@@ -80,7 +82,7 @@ def test_only_the_workload_gets_the_values(idle: Bed, tmp_path: Path) -> None:
     audit = json.dumps([site.read("/audit/", limit=200) for site in (one, two)])
     assert VALUE not in audit and "secret/set" in audit
     for number, site in enumerate((one, two)):
-        assert found_in(site, tmp_path / f"backup{number}") == []
+        assert find_leaking_files(site, tmp_path / f"backup{number}") == []
     one.cli("secret", "delete", "KEY")
     one.cli("secret", "delete", "TOKEN")
 
@@ -114,12 +116,12 @@ def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offli
 ) -> None:
     one, two, _ = idle.sites
     one.cli("secret", "set", "TOKEN", stdin=VALUE)
-    tree = ensemble(peer_of(two))
+    tree = ensemble(get_peer_id(two))
     job = tree["allocations"]["job"] | {"type": "service", "failure_recovery": "one_for_one", "keys": []}
     job["execution"] |= {"cmd": ["sh", "-c", "echo $T; sleep 600"], "environment": ["T=${secret:TOKEN}"]}
     job["execution"].pop("files")
     tree["allocations"]["job"] = job
-    key = deploy(one, written(tmp_path, tree))["id"]
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
     with closing(docker.DockerClient(base_url=two.docker)) as engine:
 
         def containers() -> list[Any]:

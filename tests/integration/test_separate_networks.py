@@ -16,13 +16,13 @@ from tests.integration.docker_rig import Rig
 from tests.integration.test_take_over import (
     CHECK,
     PORTS,
-    Shop,
+    VersionedDeployment,
+    count_answers,
     image,
-    running,
+    make_allocation,
+    make_web_service,
+    read_version,
     shop,
-    version_at,
-    visited,
-    web,
 )
 from tests.integration.turns import site
 from tests.support import runner as run
@@ -46,7 +46,7 @@ def inside(*networks: Tree, **more: Any) -> Tree:
 
 
 def proxy(*networks: Tree) -> Tree:
-    return running(*versions.PROXY, depends_on=["web"], execution=inside(*networks))
+    return make_allocation(*versions.PROXY, depends_on=["web"], execution=inside(*networks))
 
 
 def chosen(number: int, **more: Any) -> Tree:
@@ -65,14 +65,14 @@ def sleeper(rig: Rig, *networks: Tree, **changes: Any) -> ExecutionRequest:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("image")
-def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
+def test_an_update_loses_no_request_in_either_network_of_a_service(shop: VersionedDeployment):
     both = {"execution": inside(FRONT, BACK | {"aliases": ["office"]}), "healthcheck": CHECK}
     others = {"outer": proxy(FRONT), "inner": proxy(BACK)}
-    shop.deploy(web=web("v1", **both), **others)
+    shop.deploy(web=make_web_service("v1", **both), **others)
     for name in others:
-        shop.site.until(lambda name=name: version_at(shop.inner(name)) == "v1", "the first answer")
-    with visited(shop.inner("outer")) as outer, visited(shop.inner("inner")) as inner:
-        shop.apply(web=web("v2", 1, **both), **others)
+        shop.site.until(lambda name=name: read_version(shop.inner(name)) == "v1", "the first answer")
+    with count_answers(shop.inner("outer")) as outer, count_answers(shop.inner("inner")) as inner:
+        shop.apply(web=make_web_service("v2", 1, **both), **others)
         shop.successor()
         shop.settled()
     assert set(outer) == set(inner) == {"v1", "v2"}, (outer, inner)
@@ -82,44 +82,44 @@ def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
     )
     assert "socket.gaierror:" in shop.resolved("office", by="outer") & shop.resolved("inner", by="outer")
 
-    shop.apply(web=web("v2", execution=inside(FRONT), healthcheck=CHECK), outer=proxy(FRONT))
+    shop.apply(web=make_web_service("v2", execution=inside(FRONT), healthcheck=CHECK), outer=proxy(FRONT))
     shop.settled()
-    run.compare(shop.site.node)
+    run.reconcile_executions(shop.site.node)
     assert networks_of(shop.engine, shop.deployment.pk) == ["front"]
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("image")
-def test_replicas_have_a_load_balancer_in_each_network_and_are_cleaned_up(shop: Shop):
+def test_replicas_have_a_load_balancer_in_each_network_and_are_cleaned_up(shop: VersionedDeployment):
     shop.ports, back = PORTS[:1], chosen(240, internal=True)
     both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}
     inner = proxy(back | {"address": "10.213.240.2"})
-    shop.deploy(web=web("v1", **both), inner=inner)
-    run.compare(shop.site.node)
+    shop.deploy(web=make_web_service("v1", **both), inner=inner)
+    run.reconcile_executions(shop.site.node)
     assert [len(one.attrs["NetworkSettings"]["Networks"]) for one in shop.fronts()] == [1, 1]
     assert shop.resolved("office", by="inner") == shop.resolved("web", by="inner")
     assert shop.row("inner").priv_addr == "10.213.240.2"
-    shop.site.until(lambda: version_at(shop.inner("inner")) == "v1", "the first answer")
-    with visited(shop.public("web-1")) as outside, visited(shop.inner("inner")) as behind:
-        shop.apply(web=web("v2", **both), inner=inner)
+    shop.site.until(lambda: read_version(shop.inner("inner")) == "v1", "the first answer")
+    with count_answers(shop.public("web-1")) as outside, count_answers(shop.inner("inner")) as behind:
+        shop.apply(web=make_web_service("v2", **both), inner=inner)
         shop.successor()
         shop.settled()
     assert set(outside) == set(behind) == {"v1", "v2"}, (outside, behind)
 
     request_deployment_stop(shop.deployment, "enough")
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
-    run.compare(shop.site.node)
+    run.reconcile_executions(shop.site.node)
     assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("image")
-def test_a_fixed_address_is_kept_free_and_its_old_instance_ends_first(shop: Shop):
-    first = web("first", execution=inside(chosen(241)))
+def test_a_fixed_address_is_kept_free_and_its_old_instance_ends_first(shop: VersionedDeployment):
+    first = make_web_service("first", execution=inside(chosen(241)))
     fixed = {"execution": inside(chosen(241, address="10.213.241.2")), "depends_on": ["first"]}
-    shop.deploy(first=first, web=web("v1", **fixed))
+    shop.deploy(first=first, web=make_web_service("v1", **fixed))
     old = shop.row("web")
-    shop.apply(first=first, web=web("v2", **fixed))
+    shop.apply(first=first, web=make_web_service("v2", **fixed))
     shop.settled()
     old.refresh_from_db()
     new = shop.row("web")

@@ -12,13 +12,13 @@ from redis import Redis
 
 from dmsweb.celery import app as sites_app
 from node import wake
-from tests.support.services import redis_server
+from tests.support.services import run_redis
 
 
 def test_unresponsive_broker_delays_only_the_first_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with redis_server(tmp_path) as url, Redis.from_url(url) as client, Celery(set_as_current=False) as app:
+    with run_redis(tmp_path) as url, Redis.from_url(url) as client, Celery(set_as_current=False) as app:
         app.conf.broker_url = url.replace("unix://", "redis+socket://")
         app.conf.broker_transport_options = sites_app.conf.broker_transport_options
         monkeypatch.setattr(wake, "current_app", app)

@@ -16,7 +16,7 @@ from websockets.typing import Origin
 
 from tests.integration.proxies import PROXIES
 from tests.support.require import require
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
 
@@ -43,11 +43,11 @@ def public(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     require("assets")
     folder: Path = tmp_path_factory.mktemp("tls")
     certificate = TlsProxy(folder).certificate
-    secure = free_port()
+    secure = find_free_port()
     url = f"https://localhost:{secure}"
     with (
         running_site({"DMS_PUBLIC_URL": url}) as site,
-        PROXIES[request.param](folder, secure, free_port(), site.document["port"]),
+        PROXIES[request.param](folder, secure, find_free_port(), site.document["port"]),
     ):
         yield Public(site, url, ssl.create_default_context(cafile=str(certificate)))
 

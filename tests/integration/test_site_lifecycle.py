@@ -17,7 +17,7 @@ from dmsweb.home import Home
 from dmsweb.launch.listen_settings import ListenSettings, load_remembered_settings, remember_settings
 from dmsweb.launch.processes import table
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 
 pytestmark = [pytest.mark.xdist_group("site-lifecycle"), pytest.mark.timeout(300)]
@@ -33,7 +33,7 @@ def needs() -> None:
 @pytest.fixture(scope="module")
 def live() -> Iterator[Site]:
     with running_site(start=False) as running:
-        running.first_output = running.up("--port", str(free_port())).stdout
+        running.first_output = running.up("--port", str(find_free_port())).stdout
         yield running
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import docker
 import pytest
 
-from tests.integration.test_across import WEB, peer_of, shut, written
+from tests.integration.test_across import WEB, get_peer_id, shut_down, write_ensemble
 from tests.support import guest
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -25,10 +25,10 @@ def apply(site: BedSite, folder: Path, **placed: tuple[BedSite, dict[str, Any]])
         "version": "V1",
         "allocations": {name: spec for name, (_, spec) in placed.items()},
         "nodes": {
-            f"n-{name}": {"allocations": [name], "peer": peer_of(at)} for name, (at, _) in placed.items()
+            f"n-{name}": {"allocations": [name], "peer": get_peer_id(at)} for name, (at, _) in placed.items()
         },
     }
-    site.json("apply", "-f", written(folder, tree), "--name", "grows", "--wait", timeout_s=240)
+    site.json("apply", "-f", write_ensemble(folder, tree), "--name", "grows", "--wait", timeout_s=240)
     return str(site.json("show", "grows")["id"])
 
 
@@ -65,7 +65,7 @@ def test_a_deployment_spreads_and_shrinks_without_new_containers(
     wait_for(lambda: not any(containers(site, "dms.executor=router") for site in sites), what="no router")
     assert page(one, "web", "http://web:8080/") == "web"
     assert containers(one, "dms.allocation") == first
-    shut(one, key)
+    shut_down(one, key)
 
 
 def test_a_virtual_machine_and_a_container_on_two_sites_find_each_other(
@@ -73,7 +73,7 @@ def test_a_virtual_machine_and_a_container_on_two_sites_find_each_other(
 ) -> None:
     require("qemu")
     one, two = sites
-    guest.make(tmp_path)
+    guest.write_guest_files(tmp_path)
     machine = {
         "type": "service",
         "executor": "vm",
@@ -85,4 +85,4 @@ def test_a_virtual_machine_and_a_container_on_two_sites_find_each_other(
         lambda: page(one, "web", "http://box/") == "hello from the guest", what="the guest", timeout_s=180
     )
     wait_for(lambda: page(one, "box", "http://web:8080/") == "web", what="the page of web")
-    shut(one, key)
+    shut_down(one, key)

@@ -14,8 +14,8 @@ from dmsweb.database import schema
 from dmsweb.database.record import build_client_name_option
 from dmsweb.home import Home
 from dmsweb.launch.processes import members
-from tests.support.migrated import tables_give
-from tests.support.stock import Stock
+from tests.support.migrated import copy_into_home
+from tests.support.stock import DjangoCommands
 
 RIGHTS = """
 from capabilities.services import is_root
@@ -34,7 +34,7 @@ LAST = "SELECT COUNT(*) FROM django_migrations WHERE app = 'accounts' AND name L
 
 @pytest.fixture
 def stock(tmp_path):
-    return Stock(tmp_path / "home")
+    return DjangoCommands(tmp_path / "home")
 
 
 def test_migrate_and_createsuperuser_make_a_site_with_an_administrator(stock):
@@ -60,7 +60,7 @@ def test_the_flags_of_migrate_and_the_other_commands_keep_their_meaning(stock):
 
 
 def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(stock):
-    tables_give(stock.home)
+    copy_into_home(stock.home)
     assert "Unapplying accounts.0008" in stock.manage("migrate", "accounts", "0007")
     older = members.register_process(Home(stock.home), "worker", "other migrations")
     assert "would migrate its database" in stock.manage("migrate", code=1)
@@ -78,9 +78,11 @@ def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(
 def test_migrate_refuses_a_different_home_and_accepts_a_moved_one(stock, tmp_path, postgres_spare_url):
     stock.settings["DATABASE_URL"] = postgres_spare_url
     stock.manage("migrate")
-    empty, foreign, copy = (Stock(tmp_path / name, stock.settings) for name in ("empty", "foreign", "copy"))
+    empty, foreign, copy = (
+        DjangoCommands(tmp_path / name, stock.settings) for name in ("empty", "foreign", "copy")
+    )
     assert "share one home" in empty.manage("migrate", code=1)
-    Stock(foreign.home).manage("migrate")
+    DjangoCommands(foreign.home).manage("migrate")
     assert "has another key" in foreign.manage("migrate", code=1)
     foreign.manage("shell", "-c", JOIN)
     assert "the home of the worker node two, which has not joined" in foreign.manage("migrate", code=1)

@@ -16,18 +16,18 @@ from dmsweb.launch import keeper
 from dmsweb.launch.broker import build_embedded_broker_url, is_broker_responding
 from dmsweb.launch.processes import members
 from dmsweb.launch.report import StartupError
-from tests.support.migrated import tables_give
-from tests.support.services import free_port, wait_for
-from tests.support.stock import Stock, ending, interrupt
+from tests.support.migrated import copy_into_home
+from tests.support.services import find_free_port, wait_for
+from tests.support.stock import DjangoCommands, interrupt, stop_afterwards
 from workers.runtime.queues import SITE_QUEUES
 
 pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture
-def stock(tmp_path) -> Iterator[Stock]:
-    with ending(Stock(tmp_path / "home")) as made:
-        tables_give(made.home)
+def stock(tmp_path) -> Iterator[DjangoCommands]:
+    with stop_afterwards(DjangoCommands(tmp_path / "home")) as made:
+        copy_into_home(made.home)
         yield made
 
 
@@ -39,7 +39,7 @@ def redis_pid(home: Home) -> int:
         return 0
 
 
-def get(stock: Stock, path: str) -> httpx.Response:
+def get(stock: DjangoCommands, path: str) -> httpx.Response:
     url = wait_for(lambda: stock.site.document["url"], what="the address")
     return httpx.get(f"{url}{path}", trust_env=False, timeout=60)
 
@@ -87,7 +87,7 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
     assert "manage.py migrate" in refusal_of(stock, "celery -A dmsweb beat")
     stock.manage("migrate")
     stock.superuser("kim")
-    home, site, port = Home(stock.home), stock.site, free_port()
+    home, site, port = Home(stock.home), stock.site, find_free_port()
     lines = (
         f"python manage.py runserver {port} --noreload",
         "celery -A dmsweb worker",
@@ -118,7 +118,7 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
 
 def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
     stock.site.up()
-    url, home, port = stock.site.url, Home(stock.home), free_port()
+    url, home, port = stock.site.url, Home(stock.home), find_free_port()
     before = redis_pid(home)
     stock.says(stock.start(f"python manage.py runserver {port} --noreload"), "startup complete")
     assert (stock.site.url, redis_pid(home)) == (url, before)
@@ -137,7 +137,7 @@ def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
     # Django watches the module of the settings, so no file of the checkout has to change.
     changing = stock.home.parent / "changing.py"
     changing.write_text("from dmsweb.settings import *\n")
-    port = free_port()
+    port = find_free_port()
     web = stock.start(f"python manage.py runserver {port} --settings changing --pythonpath {changing.parent}")
     stock.says(web, "startup complete")
     wait_for(lambda: changing.touch() or "reloading" in stock.output(web), what="the reload", every_s=0.5)
@@ -150,9 +150,9 @@ def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
 
 def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_spare_url):
     settings = {"DATABASE_URL": postgres_spare_url}
-    Stock(tmp_path / "real", settings).manage("migrate")
-    port = free_port()
-    with ending(Stock(tmp_path / "other", settings)) as other:
+    DjangoCommands(tmp_path / "real", settings).manage("migrate")
+    port = find_free_port()
+    with stop_afterwards(DjangoCommands(tmp_path / "other", settings)) as other:
         for line in (
             f"python manage.py runserver {port}",
             f"uvicorn dmsweb.asgi:application --port {port}",
@@ -165,7 +165,7 @@ def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_
 
 def test_down_stops_uvicorn_with_all_its_workers(stock):
     stock.manage("migrate")
-    web = stock.start(f"uvicorn dmsweb.asgi:application --port {free_port()} --workers 2")
+    web = stock.start(f"uvicorn dmsweb.asgi:application --port {find_free_port()} --workers 2")
     stock.says(web, "startup complete", times=2)
     assert get(stock, "/readyz").status_code == 200
     stock.site.cli("down")
@@ -179,7 +179,7 @@ def test_down_stops_uvicorn_with_all_its_workers(stock):
 def test_status_knows_the_identity_of_a_restored_site(stock, tmp_path, line, ready):
     stock.manage("migrate")
     stock.site.cli("backup", str(tmp_path / "backup"))
-    with ending(Stock(tmp_path / "restored")) as restored:
+    with stop_afterwards(DjangoCommands(tmp_path / "restored")) as restored:
         restored.site.cli("restore", str(tmp_path / "backup"))
         restored.says(restored.start(line), ready)
         assert restored.site.document["did"] == stock.site.document["did"] is not None
@@ -194,7 +194,7 @@ def test_purge_empties_all_queues_of_the_site(stock, redis_url):
         assert client.exists(*SITE_QUEUES) == 0
 
 
-def refusal_of(stock: Stock, line: str) -> str:
+def refusal_of(stock: DjangoCommands, line: str) -> str:
     process = stock.start(line)
     assert process.wait(240) != 0
     assert "Traceback" not in stock.output(process)
@@ -202,7 +202,7 @@ def refusal_of(stock: Stock, line: str) -> str:
 
 
 def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
-    stock = Stock(tmp_path / "home")
+    stock = DjangoCommands(tmp_path / "home")
     said = stock.manage("test", "tests.unit.test_layout", "-k", "only_the_gate", "--failfast", "-v", "2")
     assert (
         "test_only_listed_modules_check_budget_quota_consent_and_allowances PASSED" in said

@@ -14,15 +14,15 @@ import pytest
 import redis
 
 from tests.e2e import working
-from tests.support.migrated import tables_give
+from tests.support.migrated import copy_into_home
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
-from tests.support.stock import Stock, ending
-from tests.support.workers import machines
+from tests.support.stock import DjangoCommands, stop_afterwards
+from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(600)
-TASK = working.ensemble("true", kind="task", executor="process")
+TASK = working.make_ensemble("true", kind="task", executor="process")
 SITE_QUEUES = {"orchestrator", "network", "monitor"}
 
 
@@ -31,36 +31,36 @@ def site() -> Iterator[Site]:
     """A site whose Redis has a password, and whose beat does not compare rows with containers meanwhile."""
     for name in ("assets", "docker", "bwrap"):
         require(name)
-    settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{free_port()}", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}
+    settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}
     with running_site(settings | {"DMS_SWEEP_IDLE_S": "3600"}) as found:
         working.onboard_when_free(found)
         yield found
 
 
 @pytest.fixture
-def beside(site: Site) -> Iterator[Stock]:
+def beside(site: Site) -> Iterator[DjangoCommands]:
     """Commands in the home of that site."""
-    stock = Stock(site.home, dict(site.environment))
+    stock = DjangoCommands(site.home, dict(site.environment))
     yield stock
     for process in stock.started:
         process.terminate()
         process.wait()
 
 
-def celery(stock: Stock, words: str, *, code: int = 0) -> str:
+def celery(stock: DjangoCommands, words: str, *, code: int = 0) -> str:
     """Run a command to its end, and return what it has printed."""
     process = stock.start(f"celery -A dmsweb {words}")
     assert process.wait(240) == code, stock.output(process)
     return stock.output(process)
 
 
-def worker(stock: Stock, options: str = "") -> subprocess.Popen[bytes]:
+def worker(stock: DjangoCommands, options: str = "") -> subprocess.Popen[bytes]:
     process = stock.start(f"celery -A dmsweb worker {options}")
     stock.says(process, " ready.")
     return process
 
 
-def queues(stock: Stock) -> dict[str, set[str]]:
+def queues(stock: DjangoCommands) -> dict[str, set[str]]:
     """Return the queues of each worker as `inspect` tells them, with all names cut at the first dot or @."""
     answer = json.loads(celery(stock, "inspect active_queues --json --timeout 3").splitlines()[-1])
     return {
@@ -74,7 +74,7 @@ def password_of(site: Site) -> str:
 
 
 def test_worker_started_before_migrate_names_the_command_to_run(tmp_path: Path) -> None:
-    (line,) = celery(Stock(tmp_path / "home"), "worker", code=1).splitlines()
+    (line,) = celery(DjangoCommands(tmp_path / "home"), "worker", code=1).splitlines()
     assert "manage.py migrate" in line
 
 
@@ -86,12 +86,14 @@ def test_worker_started_before_migrate_names_the_command_to_run(tmp_path: Path) 
         ("-Q executor.0e0e", "belongs to another node"),
     ],
 )
-def test_options_that_cannot_work_are_refused_in_one_line(beside: Stock, options: str, hint: str) -> None:
+def test_options_that_cannot_work_are_refused_in_one_line(
+    beside: DjangoCommands, options: str, hint: str
+) -> None:
     (line,) = celery(beside, f"worker {options}", code=1).splitlines()
     assert hint in line
 
 
-def test_standard_celery_worker_options_apply(beside: Stock, tmp_path: Path) -> None:
+def test_standard_celery_worker_options_apply(beside: DjangoCommands, tmp_path: Path) -> None:
     log = tmp_path / "log"
     options = f"-n extra@host -X executor,network -c 3 -P prefork -l info -f {log}"
     extra = beside.start(f"celery -A dmsweb worker {options}")
@@ -103,73 +105,75 @@ def test_standard_celery_worker_options_apply(beside: Stock, tmp_path: Path) -> 
     assert extra.wait(10) == 0
 
 
-def test_celery_inspect_reveals_no_password(site: Site, beside: Stock) -> None:
+def test_celery_inspect_reveals_no_password(site: Site, beside: DjangoCommands) -> None:
     for command, told in (("conf", "worker_pool"), ("report", "kombu"), ("stats", "max-concurrency")):
         answer = celery(beside, f"inspect {command} --timeout 3")
         assert told in answer and password_of(site) not in answer and "DATABASES" not in answer
 
 
-def test_events_show_the_tasks_of_a_deployment(site: Site, beside: Stock) -> None:
+def test_events_show_the_tasks_of_a_deployment(site: Site, beside: DjangoCommands) -> None:
     events = beside.start("celery -A dmsweb events --dump")
     beside.says(events, "task succeeded")
     deployment = working.deploy(site, TASK)
     beside.says(events, deployment)
     beside.says(events, "workers.tasks.execute.sync")
-    working.reached(site, deployment, "Completed")
+    working.wait_for_status(site, deployment, "Completed")
 
 
-def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site, beside: Stock) -> None:
-    pid = working.process(site, "worker")["pid"]
+def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site, beside: DjangoCommands) -> None:
+    pid = working.get_process(site, "worker")["pid"]
     host, port = site.environment["DMS_BROKER_LISTEN"].split(":")
     with redis.Redis(host, int(port), password=password_of(site)) as client:
         client.flushall()
     assert "pong" in celery(beside, "inspect ping --timeout 3")
-    working.replaced(site, "redis", working.kill(site, "redis"))
-    working.reached(site, working.deploy(site, TASK), "Completed")
+    working.wait_for_replacement(site, "redis", working.kill_process(site, "redis"))
+    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
     assert "1 node online" in celery(beside, "status --timeout 3")
-    assert working.process(site, "worker")["pid"] == pid
+    assert working.get_process(site, "worker")["pid"] == pid
 
 
 def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
     site: Site, docker_client
 ) -> None:
-    deployment = working.deploy(site, working.ensemble("sleep 600", kind="task"))
-    working.reached(site, deployment, "Running")
-    supervisor = psutil.Process(working.process(site, "redis")["pid"]).parent()
+    deployment = working.deploy(site, working.make_ensemble("sleep 600", kind="task"))
+    working.wait_for_status(site, deployment, "Running")
+    supervisor = psutil.Process(working.get_process(site, "redis")["pid"]).parent()
     supervisor.suspend()
     try:
-        working.kill(site, "redis")
-        docker_client.containers.get(working.containers(deployment)[0]).kill()
+        working.kill_process(site, "redis")
+        docker_client.containers.get(working.list_containers(deployment)[0]).kill()
         wait_for(lambda: "wake workers.tasks.execute.sync" in site.log("worker"), what="the lost message")
     finally:
         supervisor.resume()
-    assert working.reached(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
+    assert working.wait_for_status(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
 
 
-def test_another_worker_takes_over_the_node_and_no_container_restarts(site: Site, beside: Stock) -> None:
-    service = working.deploy(site, working.ensemble("sleep 600"))
-    before = working.reached(site, service, "Running")["Allocations"][0]
+def test_another_worker_takes_over_the_node_and_no_container_restarts(
+    site: Site, beside: DjangoCommands
+) -> None:
+    service = working.deploy(site, working.make_ensemble("sleep 600"))
+    before = working.wait_for_status(site, service, "Running")["Allocations"][0]
     # Both have Celery's default name.
     extra = [worker(beside), worker(beside)]
     assert queues(beside)["celery"] == SITE_QUEUES
-    killed = working.kill(site, "worker")
+    killed = working.kill_process(site, "worker")
     wait_for(lambda: site.holder("node") != killed, what="the first take-over")
     (first,) = (one for one in extra if one.pid == site.holder("node"))
-    working.reached(site, working.deploy(site, TASK), "Completed")
+    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
     first.terminate()
     assert first.wait(10) == 0
     wait_for(lambda: site.holder("node") != first.pid, what="the second take-over")
-    working.reached(site, working.deploy(site, TASK), "Completed")
-    after = working.allocation(site, service)
+    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
+    after = working.get_only_allocation(site, service)
     assert (after["status"], after["execution_id"]) == ("running", before["execution_id"])
     working.shut_down(site, service)
-    working.replaced(site, "worker", killed)
+    working.wait_for_replacement(site, "worker", killed)
 
 
 def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_path: Path) -> None:
     pytest.importorskip("libp2p")
-    with ending(Stock(tmp_path / "home", {"DMS_P2P": "", "DMS_P2P_MDNS": "off"})) as stock:
-        tables_give(stock.home)
+    with stop_afterwards(DjangoCommands(tmp_path / "home", {"DMS_P2P": "", "DMS_P2P_MDNS": "off"})) as stock:
+        copy_into_home(stock.home)
         stock.manage("migrate")
         workers = [worker(stock, "-Q network"), worker(stock, "-Q network")]
 
@@ -186,19 +190,21 @@ def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_pa
 
 def test_stock_processes_know_their_node_on_a_site_of_two_machines() -> None:
     require("bwrap")
-    with machines({"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as site:
+    with run_machines({"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as site:
         site.join("two").cli("down")
         with (
-            ending(Stock(site.workers["two"].home)) as further,
-            ending(Stock(site.host.home, dict(site.host.environment))) as host,
+            stop_afterwards(DjangoCommands(site.workers["two"].home)) as further,
+            stop_afterwards(DjangoCommands(site.host.home, dict(site.host.environment))) as host,
         ):
             assert "belongs to another node" in celery(further, "worker -Q orchestrator", code=1)
             worker(further)
             assert queues(further) == {"worker": SITE_QUEUES | {"executor"}, "celery": {"executor"}}
             working.onboard_when_free(site.host, "--node", "two")
-            task = working.deploy(site.host, working.ensemble("echo there", kind="task", executor="process"))
-            (allocation,) = working.reached(site.host, task, "Completed")["Allocations"]
-            port = free_port()
+            task = working.deploy(
+                site.host, working.make_ensemble("echo there", kind="task", executor="process")
+            )
+            (allocation,) = working.wait_for_status(site.host, task, "Completed")["Allocations"]
+            port = find_free_port()
             host.says(host.start(f"uvicorn dmsweb.asgi:application --port {port}"), "Uvicorn running")
             log = httpx.get(
                 f"http://127.0.0.1:{port}/api/v1/allocations/{allocation['id']}/logs",

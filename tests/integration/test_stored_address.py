@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.proxies import PROXIES
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
 
@@ -33,11 +33,11 @@ def statuses(site: Site, host: str) -> set[int]:
 
 def test_stored_address_applies_in_every_process_without_locking_users_out(tmp_path: Path) -> None:
     require("assets")
-    certificate, secure = TlsProxy(tmp_path).certificate, free_port()
+    certificate, secure = TlsProxy(tmp_path).certificate, find_free_port()
     url, trust = f"https://localhost:{secure}", ssl.create_default_context(cafile=str(certificate))
     with (
         running_site({"DMS_WEB_PROCESSES": "2", "DMS_PEER_CA": str(certificate)}) as site,
-        PROXIES["nginx"](tmp_path, secure, free_port(), site.document["port"]),
+        PROXIES["nginx"](tmp_path, secure, find_free_port(), site.document["port"]),
         httpx.Client(
             base_url=url, verify=trust, trust_env=False, headers={"Origin": url}, timeout=60
         ) as browser,
@@ -59,7 +59,7 @@ def test_stored_address_applies_in_every_process_without_locking_users_out(tmp_p
             in sent(browser, "/settings/", section="address", address=url).text
         )
 
-        wrong = f"http://127.0.0.1:{free_port()}"
+        wrong = f"http://127.0.0.1:{find_free_port()}"
         assert "cannot reach" in sent(browser, "/settings/", section="address", address=wrong).text
         assert f"still answers at {url}" in browser.get("/settings/").text
         assert httpx.get(f"{site.url}/login/", trust_env=False).status_code == 200

@@ -10,21 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_forward import forwarded, said
+from tests.e2e.test_forward import exchange_data, forward_port
 from tests.e2e.test_ssh import (
     Computer,
-    commands_work,
-    copies_work,
-    debian_image,
-    forwards_work,
+    build_ssh_tools_image,
+    check_commands,
+    check_file_copies,
+    check_port_forwards,
+    check_rsync_and_git,
+    check_stop_is_explained,
     list_processes,
-    rsync_and_git_work,
-    stop_is_explained,
 )
-from tests.integration.test_across import WEB, deploy, peer_of, where, written
-from tests.integration.test_transfers import folders
+from tests.integration.test_across import WEB, deploy, get_peer_id, get_placement, write_ensemble
+from tests.integration.test_transfers import list_volume_folders
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, made
+from tests.support.testbed import Bed, create_testbed
 from tests.support.trees import MIB
 
 pytestmark = [pytest.mark.xdist_group("testbed-tunnels"), pytest.mark.timeout(600)]
@@ -33,7 +33,7 @@ BLOB = random.Random(54).randbytes(6 * MIB)
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    with made("--nodes", "2", "--transport", "libp2p") as found:
+    with create_testbed("--nodes", "2", "--transport", "libp2p") as found:
         yield found
 
 
@@ -47,9 +47,9 @@ def echo(bed: Bed, tmp_path_factory: pytest.TempPathFactory) -> str:
         "resources": WEB["resources"] | {"cpu": {"cores": 0.5}},
         "volume": [{"type": "local", "src": "kept", "mount_destination": "/kept"}],
     }
-    node = {"allocations": ["echo"], "peer": peer_of(provider)}
+    node = {"allocations": ["echo"], "peer": get_peer_id(provider)}
     tree = {"version": "V1", "allocations": {"echo": service}, "nodes": {"n": node}}
-    return deploy(home, written(tmp_path_factory.mktemp("echo"), tree))["id"]
+    return deploy(home, write_ensemble(tmp_path_factory.mktemp("echo"), tree))["id"]
 
 
 def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(bed: Bed, echo: str) -> None:
@@ -58,14 +58,16 @@ def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(bed: Bed, 
 
 
 def test_bytes_come_back_unchanged_from_a_port(bed: Bed, echo: str) -> None:
-    with forwarded(bed.sites[0], echo, "0:7000") as (port, _):
-        assert said(port, BLOB) == BLOB
-        assert [said(port, b"%d" % number) for number in range(120)] == [b"%d" % n for n in range(120)]
+    with forward_port(bed.sites[0], echo, "0:7000") as (port, _):
+        assert exchange_data(port, BLOB) == BLOB
+        assert [exchange_data(port, b"%d" % number) for number in range(120)] == [
+            b"%d" % n for n in range(120)
+        ]
 
 
 def test_ssh_scp_sftp_and_forwards_work(bed: Bed, echo: str, tmp_path: Path) -> None:
     computer = Computer.of(bed.sites[0], tmp_path)
-    for works in (commands_work, copies_work, forwards_work):
+    for works in (check_commands, check_file_copies, check_port_forwards):
         works(computer, f"{echo[:12]}.dms")
 
 
@@ -73,9 +75,9 @@ def test_ssh_background_job_survives_until_revocation_and_a_stop_is_explained(
     bed: Bed, tmp_path: Path
 ) -> None:
     home, provider = bed.sites
-    node = {"allocations": ["web"], "peer": peer_of(provider)}
+    node = {"allocations": ["web"], "peer": get_peer_id(provider)}
     tree = {"version": "V1", "allocations": {"web": WEB}, "nodes": {"n": node}}
-    deployment = deploy(home, written(tmp_path, tree))["id"]
+    deployment = deploy(home, write_ensemble(tmp_path, tree))["id"]
     home.cli("user", "add", "gus", "--role", "deployer")
     home.cli("share", deployment, "gus", "--may", "use")
     guest = Computer.of(home, tmp_path)
@@ -87,20 +89,20 @@ def test_ssh_background_job_survives_until_revocation_and_a_stop_is_explained(
     assert "sleep 7001" in list_processes(home, deployment)
     home.cli("share", deployment, "gus", "--stop")
     wait_for(lambda: "sleep 7001" not in list_processes(home, deployment), what="the kill", timeout_s=60)
-    stop_is_explained(home, Computer.of(home, tmp_path), deployment)
+    check_stop_is_explained(home, Computer.of(home, tmp_path), deployment)
 
 
 def test_rsync_and_git_work_with_debians_programs(bed: Bed, tmp_path: Path) -> None:
     home, provider = bed.sites
     (tmp_path / "image").mkdir()
-    with debian_image(tmp_path / "image", "dms-test/workbench-far:1") as tag:
+    with build_ssh_tools_image(tmp_path / "image", "dms-test/workbench-far:1") as tag:
         saved = subprocess.run(["docker", "save", tag], capture_output=True, check=True).stdout
     subprocess.run(["docker", "-H", provider.docker, "load"], input=saved, capture_output=True, check=True)
     execution = {"type": "docker", "image": tag, "pull_policy": "never", "cmd": ["sleep", "600"]}
-    node = {"allocations": ["bench"], "peer": peer_of(provider)}
+    node = {"allocations": ["bench"], "peer": get_peer_id(provider)}
     tree = {"version": "V1", "allocations": {"bench": WEB | {"execution": execution}}, "nodes": {"n": node}}
-    key = deploy(home, written(tmp_path, tree), "--name", "bench")["id"]
-    rsync_and_git_work(Computer.of(home, tmp_path), "bench.dms")
+    key = deploy(home, write_ensemble(tmp_path, tree), "--name", "bench")["id"]
+    check_rsync_and_git(Computer.of(home, tmp_path), "bench.dms")
     home.cli("shutdown", key, "--wait")
 
 
@@ -108,7 +110,7 @@ def test_folder_is_synced_to_a_remote_volume_and_back(bed: Bed, echo: str, tmp_p
     (tmp_path / "there").mkdir()
     (tmp_path / "there/blob").write_bytes(BLOB)
     bed.sites[0].cli("volume", "sync", str(tmp_path / "there"), "kept:/synced")
-    assert (folders(bed.sites[1], "kept")[0] / "synced/blob").read_bytes() == BLOB
+    assert (list_volume_folders(bed.sites[1], "kept")[0] / "synced/blob").read_bytes() == BLOB
     bed.sites[0].cli("volume", "sync", "kept:/synced", str(tmp_path / "back"))
     assert (tmp_path / "back/blob").read_bytes() == BLOB
 
@@ -118,10 +120,12 @@ def test_remote_file_moves_to_the_local_site_with_its_volume(bed: Bed, echo: str
     (tmp_path / "blob").write_bytes(BLOB)
     home.cli("cp", str(tmp_path / "blob"), f"{echo}:/kept/blob")
     assert home.cli("exec", echo, "--", "md5sum", "/kept/blob").stdout[:32] == hashlib.md5(BLOB).hexdigest()
-    home.cli("move", echo, "--to", peer_of(home), "--wait", timeout_s=300)
-    assert where(home, echo) == {"n": peer_of(home)}
-    assert (folders(home, "kept")[0] / "blob").read_bytes() == BLOB
-    wait_for(lambda: not folders(bed.sites[1], "kept"), what="the end of the old copy", timeout_s=60)
+    home.cli("move", echo, "--to", get_peer_id(home), "--wait", timeout_s=300)
+    assert get_placement(home, echo) == {"n": get_peer_id(home)}
+    assert (list_volume_folders(home, "kept")[0] / "blob").read_bytes() == BLOB
+    wait_for(
+        lambda: not list_volume_folders(bed.sites[1], "kept"), what="the end of the old copy", timeout_s=60
+    )
 
 
 def test_no_site_logged_a_traceback(bed: Bed) -> None:

@@ -28,10 +28,10 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
 from node.machine.rules.ports import OWN_SITE
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
 from tests.support import versions
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from tests.unit.deployments import world
 from workers.executors.registry import resolve_container_name
 from workers.network.bridges import NetworkPool, format_network_name
@@ -54,42 +54,42 @@ RESOLVE = "import socket, sys; print(*socket.gethostbyname_ex(sys.argv[1])[2])"
 
 @pytest.fixture(scope="module")
 def image(docker_client: DockerClient) -> str:
-    return versions.image(docker_client)
+    return versions.ensure_image(docker_client)
 
 
-def running(*command: str, execution: Tree | None = None, **more: Any) -> Tree:
-    tree = container(*command, resources=SMALL, **more)
+def make_allocation(*command: str, execution: Tree | None = None, **more: Any) -> Tree:
+    tree = make_container(*command, resources=SMALL, **more)
     tree["execution"] |= {"image": versions.IMAGE} | (execution or {})
     return tree
 
 
-def web(version: str, after_s: float = 0, **more: Any) -> Tree:
-    return running("service", version, str(after_s), **more)
+def make_web_service(version: str, after_s: float = 0, **more: Any) -> Tree:
+    return make_allocation("service", version, str(after_s), **more)
 
 
 def proxy() -> Tree:
-    return running(*versions.PROXY, depends_on=["web"])
+    return make_allocation(*versions.PROXY, depends_on=["web"])
 
 
-def nodes(allocations: Tree, ports: list[Tree]) -> Tree:
+def make_nodes(allocations: Tree, ports: list[Tree]) -> Tree:
     return {"here": {"allocations": list(allocations), "ports": ports}}
 
 
-class Shop:
+class VersionedDeployment:
     """A deployment that runs, and its versions."""
 
-    def __init__(self, site: Site, engine: DockerClient) -> None:
+    def __init__(self, site: SteppedSite, engine: DockerClient) -> None:
         self.site, self.engine = site, engine
         self.ports: list[Tree] = []
         self.deployment: Deployment
 
     def deploy(self, **allocations: Tree) -> None:
-        self.deployment = self.site.deploy(allocations, nodes=nodes(allocations, self.ports))
+        self.deployment = self.site.deploy(allocations, nodes=make_nodes(allocations, self.ports))
         self.settled()
 
     def apply(self, **allocations: Tree) -> None:
         ensemble, text = world.parse_or_refuse(
-            world.ensemble(allocations, nodes=nodes(allocations, self.ports))
+            world.make_ensemble(allocations, nodes=make_nodes(allocations, self.ports))
         )
         self.deployment.refresh_from_db()
         apply_version_change(
@@ -113,7 +113,7 @@ class Shop:
         return rows.get()
 
     def row(self, name: str) -> Allocation:
-        return row(self.deployment, name)
+        return get_allocation(self.deployment, name)
 
     def container(self, one: Allocation) -> Container:
         return self.engine.containers.get(
@@ -136,34 +136,34 @@ class Shop:
 
 
 @pytest.fixture
-def shop(site: Site, docker_client: DockerClient) -> Shop:
+def shop(site: SteppedSite, docker_client: DockerClient) -> VersionedDeployment:
     # The visitors open thousands of connections, and each holds a local port from 32768 upwards for a minute.
     site.node.preferences[OWN_SITE] = "1024-32767"
     site.node.save(update_fields=["preferences"])
-    return Shop(site, docker_client)
+    return VersionedDeployment(site, docker_client)
 
 
-def ask(link: http.client.HTTPConnection, path: str = "/") -> str:
+def request_version(link: http.client.HTTPConnection, path: str = "/") -> str:
     link.request("GET", path)
     answer = link.getresponse()
     body = answer.read().decode()
     return body if answer.status == 200 else f"status{answer.status}"
 
 
-def get(place: tuple[str, int], path: str = "/") -> str:
+def fetch_version(place: tuple[str, int], path: str = "/") -> str:
     with closing(http.client.HTTPConnection(*place, timeout=30)) as link:
         try:
-            return ask(link, path)
+            return request_version(link, path)
         except (OSError, http.client.HTTPException) as error:
             return type(error).__name__
 
 
-def version_at(place: tuple[str, int]) -> str:
-    return get(place).split()[0]
+def read_version(place: tuple[str, int]) -> str:
+    return fetch_version(place).split()[0]
 
 
 @contextmanager
-def visited(place: tuple[str, int]) -> Iterator[Counter[str]]:
+def count_answers(place: tuple[str, int]) -> Iterator[Counter[str]]:
     """Count the versions that answer, and the faults, while two clients ask without a pause."""
     seen: list[str] = []
     counted: Counter[str] = Counter()
@@ -171,7 +171,7 @@ def visited(place: tuple[str, int]) -> Iterator[Counter[str]]:
 
     def visit() -> None:
         while not over.wait(0.02):
-            seen.append(version_at(place))
+            seen.append(read_version(place))
 
     with ThreadPoolExecutor(2) as pool:
         visits = [pool.submit(visit) for _ in range(2)]
@@ -180,53 +180,58 @@ def visited(place: tuple[str, int]) -> Iterator[Counter[str]]:
         finally:
             over.set()
     assert [one.result() for one in visits] == [None, None]
-    counted.update([*seen, version_at(place)])
+    counted.update([*seen, read_version(place)])
 
 
-def test_nginx_loses_no_request_while_its_upstream_is_replaced_in_every_way(shop: Shop):
-    db, uses_db = web("db"), {"execution": {"environment": ["DB=db"]}}
-    shop.deploy(db=db, web=web("v1", **uses_db), proxy=proxy())
+def test_nginx_loses_no_request_while_its_upstream_is_replaced_in_every_way(shop: VersionedDeployment):
+    db, uses_db = make_web_service("db"), {"execution": {"environment": ["DB=db"]}}
+    shop.deploy(db=db, web=make_web_service("v1", **uses_db), proxy=proxy())
     first, ids = shop.row("web"), [shop.container(shop.row(name)).id for name in ("db", "proxy")]
-    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
-    with visited(shop.inner("proxy")) as seen:
-        shop.apply(db=db, web=web("v2", 4, **uses_db), proxy=proxy())
+    shop.site.until(lambda: read_version(shop.inner("proxy")) == "v1", "the first answer")
+    with count_answers(shop.inner("proxy")) as seen:
+        shop.apply(db=db, web=make_web_service("v2", 4, **uses_db), proxy=proxy())
         second = shop.successor()
         assert shop.resolved("web", by="db") == {first.priv_addr}
         shop.settled()
         assert shop.resolved("web", by="db") == {second.priv_addr} == {shop.row("web").priv_addr}
-        shop.apply(db=db, web=web("v3", **uses_db), proxy=proxy())
+        shop.apply(db=db, web=make_web_service("v3", **uses_db), proxy=proxy())
         shop.successor()
         shop.settled()
     assert set(seen) == {"v1", "v2", "v3"}, seen
 
     third = shop.row("web")
-    shop.apply(db=db, web=web("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy())
+    shop.apply(db=db, web=make_web_service("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy())
     shop.settled()
     assert shop.row("web").priv_addr == third.priv_addr
-    assert version_at(shop.inner("proxy")) == "v4"
+    assert read_version(shop.inner("proxy")) == "v4"
 
     # A newcomer gets none of the addresses that nginx may know.
-    shop.apply(db=db, web=web("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy(), new=web("new"))
+    shop.apply(
+        db=db,
+        web=make_web_service("v4", update={"order": "stop-first"}, **uses_db),
+        proxy=proxy(),
+        new=make_web_service("new"),
+    )
     shop.settled()
     assert shop.row("new").priv_addr not in {one.priv_addr for one in (first, second, third)}
-    assert version_at(shop.inner("proxy")) == "v4"
+    assert read_version(shop.inner("proxy")) == "v4"
     assert [shop.container(shop.row(name)).id for name in ("db", "proxy")] == ids
 
 
 def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_delays_nothing(
-    shop: Shop, monkeypatch
+    shop: VersionedDeployment, monkeypatch
 ):
     monkeypatch.setattr(names, "NUMBERS", replace(NUMBERS, allocation_drain_s=50))
-    shop.deploy(web=web("v1", healthcheck=CHECK))
+    shop.deploy(web=make_web_service("v1", healthcheck=CHECK))
     old, place = shop.row("web"), shop.inner("web")
     with closing(http.client.HTTPConnection(*place)) as idle, ThreadPoolExecutor(1) as pool:
-        assert ask(idle).startswith("v1")
-        shop.apply(web=web("v2", healthcheck=CHECK))
+        assert request_version(idle).startswith("v1")
+        shop.apply(web=make_web_service("v2", healthcheck=CHECK))
         new = shop.successor()
         while shop.row("web") != new:  # without the turn that would stop the old one
             shop.site.runner.dispatch_due_checks()
-            run.take_up(shop.site.node, lambda assignment: assignment.wish != "stop")
-        slow, begun = pool.submit(get, place, "/slow"), time.monotonic()
+            run.resume_work(shop.site.node, lambda assignment: assignment.wish != "stop")
+        slow, begun = pool.submit(fetch_version, place, "/slow"), time.monotonic()
         shop.settled()
         assert slow.result().startswith("v1")
         assert time.monotonic() - begun < 50
@@ -234,30 +239,34 @@ def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_del
     assert old.status == "terminated"
 
 
-def test_a_successor_waits_for_the_port_that_its_predecessor_had_open_and_for_no_other(shop: Shop):
-    shop.deploy(web=web("v1"))
-    shop.site.until(lambda: version_at(shop.inner("web")) == "v1", "the first answer")
-    shop.apply(web=running("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"))
+def test_a_successor_waits_for_the_port_that_its_predecessor_had_open_and_for_no_other(
+    shop: VersionedDeployment,
+):
+    shop.deploy(web=make_web_service("v1"))
+    shop.site.until(lambda: read_version(shop.inner("web")) == "v1", "the first answer")
+    shop.apply(
+        web=make_allocation("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0")
+    )
     new = shop.successor()
     shop.site.until(lambda: bool(Allocation.objects.get(pk=new.pk).progress), "a word about the port")
     new.refresh_from_db()
     assert (new.progress, new.up_at, new.exposed) == ("waits until it opens port 8080/tcp", None, "8080 9999")
     shop.container(new).exec_run(["touch", "/tmp/go"])
     shop.settled()
-    assert (shop.row("web").progress, version_at(shop.inner("web"))) == ("", "v2")
+    assert (shop.row("web").progress, read_version(shop.inner("web"))) == ("", "v2")
 
 
-def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(shop: Shop):
+def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(shop: VersionedDeployment):
     shop.ports, order = PORTS, {"update": {"order": "start-first"}, "healthcheck": CHECK}
-    shop.deploy(web=web("v1", **order), proxy=proxy())
+    shop.deploy(web=make_web_service("v1", **order), proxy=proxy())
     (front,), place = shop.fronts(), shop.public("web")
     with closing(socket.socket(type=socket.SOCK_DGRAM)) as flow:
         flow.settimeout(10)
         flow.connect(shop.public("web", "udp"))
         flow.send(b"?")
         assert flow.recv(9) == b"v1"
-        with visited(place) as outside, visited(shop.inner("proxy")) as inside:
-            shop.apply(web=web("v2", 2, **order), proxy=proxy())
+        with count_answers(place) as outside, count_answers(shop.inner("proxy")) as inside:
+            shop.apply(web=make_web_service("v2", 2, **order), proxy=proxy())
             shop.successor()
             shop.settled()
         assert set(outside) == set(inside) == {"v1", "v2"}, (outside, inside)
@@ -269,85 +278,91 @@ def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(
 
     front.kill()
     front.wait()
-    run.compare(shop.site.node)
-    assert version_at(place) == version_at(shop.inner("proxy")) == "v2"
+    run.reconcile_executions(shop.site.node)
+    assert read_version(place) == read_version(shop.inner("proxy")) == "v2"
 
     request_deployment_stop(shop.deployment, "enough")
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
     assert shop.fronts() == []
 
 
-def test_load_balancer_uses_healthy_replicas_and_each_keeps_its_own_name(shop: Shop):
+def test_load_balancer_uses_healthy_replicas_and_each_keeps_its_own_name(shop: VersionedDeployment):
     shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
-    shop.deploy(web=web("v1", replicas=3, healthcheck=check), proxy=proxy())
-    run.compare(shop.site.node)  # the worker's task, which nobody runs here
+    shop.deploy(web=make_web_service("v1", replicas=3, healthcheck=check), proxy=proxy())
+    run.reconcile_executions(shop.site.node)  # the worker's task, which nobody runs here
     place = shop.public("web-1")
-    assert Counter(get(place) for _ in range(6)) == {f"v1 web-{number}": 2 for number in (1, 2, 3)}
+    assert Counter(fetch_version(place) for _ in range(6)) == {f"v1 web-{number}": 2 for number in (1, 2, 3)}
     assert shop.resolved("web-2", by="proxy") == {shop.row("web-2").priv_addr}
 
-    get(shop.inner("web-2"), "/ill")
+    fetch_version(shop.inner("web-2"), "/ill")
     shop.site.until(lambda: shop.row("web-2").health == "unhealthy", "the copy to be unhealthy")
-    run.compare(shop.site.node)
-    assert {get(shop.inner("proxy")) for _ in range(4)} == {"v1 web-1", "v1 web-3"}
+    run.reconcile_executions(shop.site.node)
+    assert {fetch_version(shop.inner("proxy")) for _ in range(4)} == {"v1 web-1", "v1 web-3"}
 
-    with visited(place) as seen:
-        shop.apply(web=web("v1", replicas=2, healthcheck=check), proxy=proxy())
-        get(shop.inner("web-2"), "/well")
+    with count_answers(place) as seen:
+        shop.apply(web=make_web_service("v1", replicas=2, healthcheck=check), proxy=proxy())
+        fetch_version(shop.inner("web-2"), "/well")
         shop.settled()
-        shop.apply(web=web("v2", replicas=2, healthcheck=check), proxy=proxy())
+        shop.apply(web=make_web_service("v2", replicas=2, healthcheck=check), proxy=proxy())
         shop.settled()
     assert set(seen) == {"v1", "v2"}, seen
 
 
-def test_adding_a_replica_keeps_the_container_and_port_of_the_first(shop: Shop):
+def test_adding_a_replica_keeps_the_container_and_port_of_the_first(shop: VersionedDeployment):
     shop.ports = PORTS[:1]
-    shop.deploy(web=web("v1", healthcheck=CHECK))
+    shop.deploy(web=make_web_service("v1", healthcheck=CHECK))
     first, place = shop.container(shop.row("web")).id, shop.public("web")
-    with visited(place) as seen:
-        shop.apply(web=web("v1", replicas=2, healthcheck=CHECK))
+    with count_answers(place) as seen:
+        shop.apply(web=make_web_service("v1", replicas=2, healthcheck=CHECK))
         shop.settled()
     assert (set(seen), shop.container(shop.row("web")).id) == ({"v1"}, first)
-    run.compare(shop.site.node)
+    run.reconcile_executions(shop.site.node)
     common = shop.public("web-2")
-    assert len({get(common) for _ in range(4)}) == 2
+    assert len({fetch_version(common) for _ in range(4)}) == 2
 
-    shop.apply(web=web("v2", replicas=2, healthcheck=CHECK))
+    shop.apply(web=make_web_service("v2", replicas=2, healthcheck=CHECK))
     shop.settled()
-    run.compare(shop.site.node)
+    run.reconcile_executions(shop.site.node)
     assert (shop.public("web"), shop.public("web-2")) == (place, common)
-    assert [len({get(one) for _ in range(4)}) for one in (place, common)] == [2, 2]
+    assert [len({fetch_version(one) for _ in range(4)}) for one in (place, common)] == [2, 2]
 
 
 @pytest.mark.parametrize(("kept", "answer"), [(False, "v1"), (True, "refused")])
 def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_compose(
-    shop: Shop, kept, answer
+    shop: VersionedDeployment, kept, answer
 ):
-    public = free_port()
+    public = find_free_port()
     shop.ports = [PORTS[0] | {"public": public}]
-    shop.deploy(web=web("v1", execution={KEEP: kept} if kept else {}), caller=running("sleep", "600"))
+    shop.deploy(
+        web=make_web_service("v1", execution={KEEP: kept} if kept else {}),
+        caller=make_allocation("sleep", "600"),
+    )
     _, said = shop.container(shop.row("caller")).exec_run(["python3", "-c", FETCH, f"http://web:{public}/"])
     assert answer in said.decode()
 
 
-def test_nginx_follows_a_service_that_gains_and_loses_a_load_balancer(shop: Shop):
-    shop.deploy(web=web("v1"), proxy=proxy())
-    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
-    with visited(shop.inner("proxy")) as seen:
-        shop.apply(web=web("v2", 1, update={"order": "start-first"}), proxy=proxy())
+def test_nginx_follows_a_service_that_gains_and_loses_a_load_balancer(shop: VersionedDeployment):
+    shop.deploy(web=make_web_service("v1"), proxy=proxy())
+    shop.site.until(lambda: read_version(shop.inner("proxy")) == "v1", "the first answer")
+    with count_answers(shop.inner("proxy")) as seen:
+        shop.apply(web=make_web_service("v2", 1, update={"order": "start-first"}), proxy=proxy())
         shop.successor()
         shop.settled()
     assert (set(seen), len(shop.fronts())) == ({"v1", "v2"}, 1), seen
-    shop.apply(web=web("v3"), proxy=proxy())
+    shop.apply(web=make_web_service("v3"), proxy=proxy())
     shop.successor()
     shop.settled()
-    assert (version_at(shop.inner("proxy")), shop.fronts()) == ("v3", [])
+    assert (read_version(shop.inner("proxy")), shop.fronts()) == ("v3", [])
 
 
-def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(shop: Shop, settings):
-    shop.deploy(web=web("v1"), proxy=proxy())
+def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(
+    shop: VersionedDeployment, settings
+):
+    shop.deploy(web=make_web_service("v1"), proxy=proxy())
     shutil.rmtree(settings.DMS_HOME.root / "work" / "addresses")
     shop.apply(
-        web=running("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"), proxy=proxy()
+        web=make_allocation("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"),
+        proxy=proxy(),
     )
     new = shop.successor()
     # The worker had disconnected the container in order to give it its names.
@@ -356,7 +371,7 @@ def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(shop:
     shop.container(new).exec_run(["touch", "/tmp/go"])
     shop.settled()
     assert shop.resolved("web", by="proxy") == {new.priv_addr}
-    assert version_at(shop.inner("proxy")) == "v2"
+    assert read_version(shop.inner("proxy")) == "v2"
 
     shop.container(new).kill()
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
@@ -364,20 +379,20 @@ def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(shop:
     deployment_advance(shop.deployment.pk)
     shop.settled()
     shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
-    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v2", "an answer at the first address")
+    shop.site.until(lambda: read_version(shop.inner("proxy")) == "v2", "an answer at the first address")
     assert shop.row("web").priv_addr == new.priv_addr
 
 
-def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(shop: Shop):
-    shop.deploy(web=web("v1", healthcheck=CHECK), proxy=proxy())
-    shop.apply(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
+def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(shop: VersionedDeployment):
+    shop.deploy(web=make_web_service("v1", healthcheck=CHECK), proxy=proxy())
+    shop.apply(web=make_web_service("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
     shop.settled()
     address, (front,) = shop.row("web").priv_addr, shop.fronts()
     routes = ["cat", "/proc/net/fib_trie"]
     shop.container(shop.row("web")).kill()
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
     assert f"{address}\n" in front.exec_run(routes).output.decode()
-    assert version_at(shop.inner("proxy")) == "v1"
+    assert read_version(shop.inner("proxy")) == "v1"
     instances.request_next_attempt(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
     deployment_advance(shop.deployment.pk)
     shop.settled()
@@ -385,11 +400,11 @@ def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(sh
     assert f"{address}\n" not in front.exec_run(routes).output.decode()
 
 
-def test_an_unnamed_volume_has_one_writer(shop: Shop):
+def test_an_unnamed_volume_has_one_writer(shop: VersionedDeployment):
     data = {"execution": {UNNAMED: ["/data"]}}
-    shop.deploy(web=web("v1", **data))
+    shop.deploy(web=make_web_service("v1", **data))
     old = shop.row("web")
-    shop.apply(web=web("v2", **data))
+    shop.apply(web=make_web_service("v2", **data))
     shop.settled()
     old.refresh_from_db()
     new = shop.row("web")
@@ -397,7 +412,9 @@ def test_an_unnamed_volume_has_one_writer(shop: Shop):
     assert new.blocked_reason == "only one instance may write to its volume"
 
 
-def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
+def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(
+    shop: VersionedDeployment, monkeypatch
+):
     def as_before(self: NetworkPool, label: str, *more: object) -> None:
         did = shop.site.node.identity.did
         shop.engine.networks.create(
@@ -405,18 +422,20 @@ def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Sh
         )
 
     monkeypatch.setattr(NetworkPool, "_create", as_before)
-    shop.deploy(web=web("v1"), proxy=proxy())
-    shop.apply(web=web("v2"), proxy=proxy())
+    shop.deploy(web=make_web_service("v1"), proxy=proxy())
+    shop.apply(web=make_web_service("v2"), proxy=proxy())
     shop.settled()
     assert "no fixed addresses" in shop.row("web").blocked_reason
-    assert version_at(shop.inner("proxy")) == "v2"
+    assert read_version(shop.inner("proxy")) == "v2"
 
 
-def test_replicas_run_without_a_load_balancer_if_the_kernel_lacks_support(shop: Shop, monkeypatch):
+def test_replicas_run_without_a_load_balancer_if_the_kernel_lacks_support(
+    shop: VersionedDeployment, monkeypatch
+):
     monkeypatch.setattr(tool, "PROBE", [("balance", ["no address"])])
     shop.ports = PORTS[:1]
-    shop.deploy(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
+    shop.deploy(web=make_web_service("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
     assert shop.fronts() == []
     assert shop.row("web-2").warnings.startswith("it has no load balancer, because the kernel refuses")
     assert shop.resolved("web", by="proxy") == {shop.row(name).priv_addr for name in ("web-1", "web-2")}
-    assert version_at(shop.public("web-1")) == "v1"
+    assert read_version(shop.public("web-1")) == "v1"

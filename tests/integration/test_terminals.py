@@ -229,7 +229,9 @@ def profile_image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempP
         f"COPY profile .profile /etc/\nRUN ln -sf /usr/bin/{request.param} /bin/sh\n"
         "ENV PATH=/venv/bin:/usr/bin:/bin HOME=/etc\n"
     )
-    with programs.image(f"dms-test/profile-{uuid.uuid4().hex}:1", folder, dockerfile, request.param) as tag:
+    with programs.build_image(
+        f"dms-test/profile-{uuid.uuid4().hex}:1", folder, dockerfile, request.param
+    ) as tag:
         yield tag
 
 

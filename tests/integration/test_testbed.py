@@ -15,11 +15,11 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.support.envelopes import client_of
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import ROOT
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(400)]
 SERVICE = """\
@@ -72,7 +72,7 @@ def deployed(site: BedSite, folder: Path) -> str:
 
 def node_of(site: BedSite) -> dict[str, Any]:
     """Return the site's node as its API shows it to this machine."""
-    with client_of(site, site.token) as http:
+    with make_rest_client(site, site.token) as http:
         (node,) = http.get("/nodes/").json()["items"]
     return dict(node)
 
@@ -254,7 +254,7 @@ def test_missing_prerequisite_is_named():
 
 def test_down_leaves_nothing(tmp_path):
     """Neither of a test-bed that works, with a container and a sandbox in it, nor of one whose `up` was killed."""
-    with made() as bed:
+    with create_testbed() as bed:
         beside = bed.folder / "mine"
         bed.folder.mkdir()
         beside.write_text("not of the test-bed")
@@ -283,7 +283,7 @@ def test_down_leaves_nothing(tmp_path):
 
 
 def test_an_up_that_fails_leaves_nothing():
-    with made() as bed:
+    with create_testbed() as bed:
         done = subprocess.run(
             [str(ROOT / "dms"), "testbed", "up", "--nodes", "2", "--no-docker", "--json"],
             env={**os.environ, "DMS_TESTBED": str(bed.folder), "DMS_READY_TIMEOUT_S": "0.01"},

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.namespaces import MOCK_PORT, Namespace
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
+from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 
 IMAGE = "dms.local/base:1"
 
 
 @pytest.fixture(scope="module")
-def bare() -> Iterator[World]:
-    with world("", "cone", "symmetric", engines=False) as made:
+def bare() -> Iterator[MachineNetwork]:
+    with create_machines("", "cone", "symmetric", engines=False) as made:
         yield made
 
 
@@ -32,7 +32,7 @@ def seen_as(sender: socket.socket, receiver: socket.socket, address: str) -> tup
     return receiver.recvfrom(1)[1]
 
 
-def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(bare: World) -> None:
+def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(bare: MachineNetwork) -> None:
     public, cone, symmetric = bare.machines
     with udp(public.inside) as first, udp(bare.internet) as second:
         for machine, expected in ((cone, True), (symmetric, False)):
@@ -47,7 +47,7 @@ def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(ba
             assert (len(seen) == 1) is expected
 
 
-def test_a_nat_lets_in_only_answers(bare: World) -> None:
+def test_a_nat_lets_in_only_answers(bare: MachineNetwork) -> None:
     public, cone, _ = bare.machines
     with udp(public.inside) as outside, udp(cone.inside, 4000) as inside:
         outside.sendto(b"unasked", (cone.plan.address, 4000))
@@ -55,7 +55,7 @@ def test_a_nat_lets_in_only_answers(bare: World) -> None:
         assert inside.recv(100) == b"answer"
 
 
-def test_a_machine_sends_from_its_changed_address(bare: World) -> None:
+def test_a_machine_sends_from_its_changed_address(bare: MachineNetwork) -> None:
     with udp(bare.internet) as receiver:
         for machine in bare.machines:
             with udp(machine.inside) as sender:
@@ -64,7 +64,7 @@ def test_a_machine_sends_from_its_changed_address(bare: World) -> None:
                 assert seen_as(sender, receiver, INTERNET)[0] == machine.plan.address != before
 
 
-def test_no_route_leads_out_of_the_namespaces(bare: World) -> None:
+def test_no_route_leads_out_of_the_namespaces(bare: MachineNetwork) -> None:
     routes = bare.internet.run("ip", "-4", "route", "show").splitlines()
     devices = {line.partition(" dev ")[2].split()[0] for line in routes}
     assert devices == {one.plan.name for one in bare.machines}
@@ -72,7 +72,7 @@ def test_no_route_leads_out_of_the_namespaces(bare: World) -> None:
 
 
 def test_a_container_reaches_machine_lan_and_internet_also_after_restarts() -> None:
-    with world("cone") as made:
+    with create_machines("cone") as made:
         (home,) = made.machines
         targets = (INTERNET_NAME, home.lan_address, home.router, *BEYOND)
         script = "; ".join(f"timeout 5 wget -qO- http://{one}:{MOCK_PORT}/" for one in targets)

@@ -15,10 +15,18 @@ import pytest
 
 from dmsweb.home import Home
 from node.network.admission import REVOCATION
-from tests.integration.test_across import asked, deploy, ensemble, peer_of, shut, where, written
-from tests.integration.test_ended_sites import ended_and_invited_again
+from tests.integration.test_across import (
+    ask_site,
+    deploy,
+    get_peer_id,
+    get_placement,
+    make_ensemble,
+    shut_down,
+    write_ensemble,
+)
+from tests.integration.test_ended_sites import check_end_and_new_invitation
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.p2p.control import SOCKET
 from workers.transport.libp2p import Libp2pTransport
 
@@ -31,7 +39,7 @@ def bed() -> Iterator[Bed]:
         patch.setenv("DMS_P2P_DIRECT_AGAIN_S", "5")
         # Every site is one too many to be asked directly.
         patch.setenv("DMS_BID_UNICAST_MAX", "0")
-        with made("--nodes", "3", "--no-docker", "--transport", "libp2p") as found:
+        with create_testbed("--nodes", "3", "--no-docker", "--transport", "libp2p") as found:
             yield found
 
 
@@ -65,7 +73,7 @@ def test_sites_discover_each_other_from_one_bootstrap_address(bed):
             assert peer["rtt_ms"] > 0
             assert peer["host"].startswith("/ip4/10.")
             assert peer["topics"]
-        peers = {peer_of(other) for other in bed.sites} - {peer_of(site)}
+        peers = {get_peer_id(other) for other in bed.sites} - {get_peer_id(site)}
         wait_for(functools.partial(in_dht, site, peers), timeout_s=30, what="the DHT to know everybody")
         score = site.json("peers", "score")["Score"]
         assert {one["Meaning"] for one in score.values()} == {"it takes part"}
@@ -91,30 +99,30 @@ def test_sites_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path
     one, _, three = bed.sites
     assert one.json("peers", "ping", three.did)["RTT"] > 0
     assert one.json("actor", "cmd", "/public/status", "--dest", three.did)["Status"] == "OK"
-    tree = ensemble(a={"peer": peer_of(three)}, b={"peer": peer_of(one)})
-    key = deploy(one, written(tmp_path, tree))["id"]
-    assert where(one, key) == {"a": peer_of(three), "b": peer_of(one)}
-    shut(one, key)
+    tree = make_ensemble(a={"peer": get_peer_id(three)}, b={"peer": get_peer_id(one)})
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+    assert get_placement(one, key) == {"a": get_peer_id(three), "b": get_peer_id(one)}
+    shut_down(one, key)
 
 
 def test_sites_introduced_by_a_third_cooperate_and_a_removed_site_stays_out(bed, tmp_path: Path):
     one, two, three = bed.sites
-    ended_and_invited_again(two, three, one, tmp_path)
+    check_end_and_new_invitation(two, three, one, tmp_path)
 
 
 def test_a_request_for_bids_goes_by_gossip(bed, tmp_path: Path):
     one, two, three = bed.sites
-    tree = ensemble(a={}, b={}) | {"exclude_peers": [peer_of(one)]}
-    key = deploy(one, written(tmp_path, tree))["id"]
-    assert set(where(one, key).values()) <= {peer_of(two), peer_of(three)}
-    (request,) = asked(one, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
+    tree = make_ensemble(a={}, b={}) | {"exclude_peers": [get_peer_id(one)]}
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+    assert set(get_placement(one, key).values()) <= {get_peer_id(two), get_peer_id(three)}
+    (request,) = ask_site(one, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
     assert request["Gossip"]["Rate"] == 1.0
     assert set(request["To"]) == {two.did, three.did}
     assert request["Unanswered"] == {}
     for site in (two, three):
-        (received,) = asked(site, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
+        (received,) = ask_site(site, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
         assert received["From"] == one.did
-    shut(one, key)
+    shut_down(one, key)
 
 
 def test_killed_site_is_suspected_then_gone_and_rejoins_after_its_start(bed):
@@ -163,18 +171,18 @@ def test_two_disconnected_sites_communicate_through_the_third(bed):
     wait_for(lambda: two.json("peers", "ping", three.did, check=False).get("RTT"), what="an answer")
 
 
-def revoked_by(site: BedSite) -> str:
+def grant_and_revoke(site: BedSite) -> str:
     """Grant something, revoke it and return the token's key."""
     stranger = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
     site.cli("cap", "grant", stranger, "/public")
     (number, *_) = [one["id"] for one in site.json("cap", "list")["items"] if one["subject"] == stranger]
-    before = revocations(site)
+    before = read_revocations(site)
     site.cli("cap", "revoke", str(number))
-    (key,) = revocations(site) - before
+    (key,) = read_revocations(site) - before
     return key
 
 
-def revocations(site: BedSite) -> set[str]:
+def read_revocations(site: BedSite) -> set[str]:
     """Return what a site holds to be revoked, as text."""
     listed = site.json("actor", "cmd", "/dms/cap/list")["Revoke"]
     return {json.dumps(token, sort_keys=True) for tokens in listed.values() for token in tokens}
@@ -187,7 +195,7 @@ def on_the_topic(site: BedSite) -> dict[str, int]:
 
 
 def knows(site: BedSite, key: str) -> bool:
-    return key in revocations(site)
+    return key in read_revocations(site)
 
 
 def taken_in(site: BedSite, before: int) -> bool:
@@ -197,7 +205,7 @@ def taken_in(site: BedSite, before: int) -> bool:
 def test_revocation_spreads_by_gossip(bed):
     one, two, three = bed.sites
     before = {site.name: on_the_topic(site).get("accept", 0) for site in (two, three)}
-    key = revoked_by(one)
+    key = grant_and_revoke(one)
     for site in (two, three):
         wait_for(functools.partial(knows, site, key), timeout_s=60, what="the news", every_s=0.3)
         came = functools.partial(taken_in, site, before[site.name])
@@ -208,14 +216,16 @@ def test_revocation_during_a_partition_spreads_once_it_heals(bed):
     one, two, three = bed.sites
     bed.cli("partition", "site1|site2,site3")
     wait_for(lambda: held((two, three), one, "gone"), timeout_s=60, what="the loss of site1", every_s=0.3)
-    key, other = revoked_by(one), revoked_by(three)
-    wait_for(lambda: other in revocations(two), timeout_s=60, what="the news on its own side", every_s=0.3)
-    assert key not in revocations(two) | revocations(three)
-    assert other not in revocations(one)
+    key, other = grant_and_revoke(one), grant_and_revoke(three)
+    wait_for(
+        lambda: other in read_revocations(two), timeout_s=60, what="the news on its own side", every_s=0.3
+    )
+    assert key not in read_revocations(two) | read_revocations(three)
+    assert other not in read_revocations(one)
     bed.cli("heal")
     began = time.monotonic()
     wait_for(
-        lambda: key in revocations(two) & revocations(three) and other in revocations(one),
+        lambda: key in read_revocations(two) & read_revocations(three) and other in read_revocations(one),
         timeout_s=60,
         what="the news on both sides",
         every_s=0.3,
@@ -226,10 +236,10 @@ def test_revocation_during_a_partition_spreads_once_it_heals(bed):
 def test_restarted_site_learns_missed_revocations_at_its_first_hello(bed):
     one, _, three = bed.sites
     bed.cli("kill", three.name)
-    key = revoked_by(one)
+    key = grant_and_revoke(one)
     bed.cli("start", three.name)
     began = time.monotonic()
-    wait_for(lambda: key in revocations(three), timeout_s=60, what="the news", every_s=0.3)
+    wait_for(lambda: key in read_revocations(three), timeout_s=60, what="the news", every_s=0.3)
     print(f"learned {time.monotonic() - began:.1f} s after it was ready")
     wait_for(lambda: held((one,), three, "alive"), timeout_s=60, what="its return", every_s=0.3)
 

@@ -11,20 +11,20 @@ import pytest
 
 from tests.support.people import Person
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
-from tests.support.trees import MIB, described, filled
+from tests.support.testbed import Bed, BedSite, create_testbed
+from tests.support.trees import MIB, describe_folder, fill_folder
 
 pytestmark = pytest.mark.timeout(900)
 LARGE = 48 * MIB
 
 
-def folders(site: BedSite, name: str) -> list[Path]:
+def list_volume_folders(site: BedSite, name: str) -> list[Path]:
     """Return the folders of the volumes of this name, which a provider ends with the key of their person."""
     return [*site.home.glob(f"work/volumes/*/{name}"), *site.home.glob(f"work/volumes/*/{name}.*")]
 
 
 def equal(name: str, *sites: BedSite) -> bool:
-    first, *others = (described(folder) for site in sites for folder in folders(site, name))
+    first, *others = (describe_folder(folder) for site in sites for folder in list_volume_folders(site, name))
     assert others == [first] * (len(sites) - 1)
     return True
 
@@ -50,12 +50,12 @@ def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_
     here, there, third = idle.sites
     fay, gus = (Person.added(here, name, tmp_path) for name in ("fay", "gus"))
     fay.writes("trip", here)
-    filled(folders(here, "trip")[0])
+    fill_folder(list_volume_folders(here, "trip")[0])
     said = fay.cli("volume", "copy", "trip", "--to", there.did, "--wait").stdout
     assert f"`peer: {there.document['peer_id']}`" in said and equal("trip", here, there)
     # Until somebody names the copy, deployments stay with the source.
     assert fay.writes("trip") == (True, ["fay"] * 2)
-    assert folders(there, "trip")[0].joinpath("notes").read_text() == "fay\n"
+    assert list_volume_folders(there, "trip")[0].joinpath("notes").read_text() == "fay\n"
     assert fay.writes("trip", there) == (True, ["fay"] * 2)
     assert fay.writes("trip") == (True, ["fay"] * 3)
 
@@ -92,7 +92,7 @@ def test_the_copy_of_an_unnamed_volume_serves_its_deployment_on_another_site(
 
 def large(person: Person, name: str, site: BedSite) -> None:
     person.writes(name, site)
-    (folders(site, name)[0] / "large").write_bytes(random.Random(name).randbytes(LARGE))
+    (list_volume_folders(site, name)[0] / "large").write_bytes(random.Random(name).randbytes(LARGE))
 
 
 def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle: Bed, tmp_path: Path) -> None:
@@ -104,14 +104,14 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
     awaited(ida, key, sent_bytes=True)
     ida.cli("volume", "cancel", str(key))
     idle.cli("slow", "site1-site3", "0")
-    wait_for(lambda: not folders(third, "big"), what="the deletion", timeout_s=90)
+    wait_for(lambda: not list_volume_folders(third, "big"), what="the deletion", timeout_s=90)
     third.ask("/dms/node/quota/set", Identity=here.did, Disk="30MiB")
     try:
         failed = ida.cli("volume", "copy", "big", "--to", third.did, "--wait", check=False)
     finally:
         third.ask("/dms/node/quota/set", Identity=here.did, Disk="unlimited")
     assert failed.returncode and "quota" in failed.stderr
-    wait_for(lambda: not folders(third, "big"), what="the deletion", timeout_s=90)
+    wait_for(lambda: not list_volume_folders(third, "big"), what="the deletion", timeout_s=90)
     wait_for(lambda: len(ida.get("/volumes/").json()["items"]) == 1, what="the end of its row", timeout_s=90)
 
 
@@ -137,11 +137,11 @@ def test_a_copy_between_providers_outlives_the_death_of_each_site_and_of_the_lin
 
 
 def test_a_volume_goes_from_node_to_node_and_to_another_site_although_a_worker_dies(tmp_path: Path) -> None:
-    with made("--nodes", "2", "--workers", "1") as bed:
+    with create_testbed("--nodes", "2", "--workers", "1") as bed:
         (here, there), (worker,) = bed.sites, bed.workers
         kim = Person.added(here, "kim", tmp_path)
         large(kim, "far", here)
-        filled(folders(here, "far")[0])
+        fill_folder(list_volume_folders(here, "far")[0])
         node = next(row["peer_id"] for row in here.read("/nodes/")["items"] if row["name"] == worker.name)
         bed.cli("slow", worker.name, "20")
         key = copy(kim, "far", "--to", node)["ID"]

@@ -11,16 +11,32 @@ from typing import Any
 
 import pytest
 
-from tests.integration.test_across import WEB, deploy, ensemble, held, peer_of, plan, shut, where, written
-from tests.integration.test_across_changes import containers
-from tests.integration.test_across_updates import applied, lines, settles, spread, version
-from tests.integration.test_volumes_across import two_people_stay_apart
-from tests.support.history import runs_on, twice
+from tests.integration.test_across import (
+    WEB,
+    deploy,
+    get_held_resources,
+    get_peer_id,
+    get_placement,
+    make_ensemble,
+    plan_deployment,
+    shut_down,
+    write_ensemble,
+)
+from tests.integration.test_across_changes import list_containers
+from tests.integration.test_across_updates import (
+    apply_ensemble,
+    list_ledger_lines,
+    make_spread_ensemble,
+    make_versioned_service,
+    wait_until_settled,
+)
+from tests.integration.test_volumes_across import check_volumes_stay_apart
+from tests.support.history import find_overlapping_runs, list_runs
 from tests.support.people import Person
-from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, source_of
-from tests.support.remains import routers
+from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, get_release_source
+from tests.support.remains import list_routers
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
@@ -41,7 +57,7 @@ def release(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def bed(release: str) -> Iterator[Bed]:
-    with made("--nodes", "2", "--release", f"{source_of(release)}:1") as running:
+    with create_testbed("--nodes", "2", "--release", f"{get_release_source(release)}:1") as running:
         running.sites[0].cli("capability", "--price", "0.02 EUR per core, 1 EUR")
         yield running
 
@@ -55,26 +71,26 @@ def test_each_release_runs_work_placed_by_the_other(
     bed: Bed, release: str, tmp_path: Path, orchestrator: int, provider: int
 ) -> None:
     here, there = bed.sites[orchestrator], bed.sites[provider]
-    before = held(there)
+    before = get_held_resources(there)
     talks = WEB["execution"] | {"cmd": ["sh", "-c", "echo it runs; sleep 600"]}
     tree = {
         "allocations": {"web": WEB | {"execution": talks}},
-        "nodes": {"one": {"allocations": ["web"], "peer": peer_of(there)}},
+        "nodes": {"one": {"allocations": ["web"], "peer": get_peer_id(there)}},
     }
-    key = deploy(here, written(tmp_path, tree))["id"]
-    assert where(here, key) == {"one": peer_of(there)}
+    key = deploy(here, write_ensemble(tmp_path, tree))["id"]
+    assert get_placement(here, key) == {"one": get_peer_id(there)}
     if orchestrator == 1:
         # The earlier release has read the sum for an hour: the dearest bid gets the whole weight.
         (bid,) = [one for one in here.json("get", "bids", key)["items"] if one["verdict"] == "won"]
         assert bid["terms"]["price"] == 4.0
-    assert len(held(there)[1]) == len(before[1]) + 1
+    assert len(get_held_resources(there)[1]) == len(before[1]) + 1
     wait_for(lambda: "it runs" in here.cli("logs", key, check=False).stdout, what="its log", timeout_s=60)
     assert here.cli("exec", key, "--", "echo", "a command").stdout == "a command\n"
     if orchestrator == 0 and release == V0_1:
         refused = here.cli("cp", f"{key}:/etc/hostname", "-", check=False)
         assert "runs release 0.1.0, and this work on files needs 0.2.0" in refused.stderr
-    shut(here, key)
-    wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
+    shut_down(here, key)
+    wait_for(lambda: get_held_resources(there) == before, what="nothing to stay", timeout_s=60)
     # This release meters in both directions, though those before 0.3 sign no statements.
     (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
     assert line["Given"] == (provider == 0)
@@ -88,24 +104,26 @@ def test_update_rolls_back_and_replaces_a_whole_part_only_before_release_0_3(
     here, there = bed.sites
 
     def file(changed: dict[str, Any]) -> str:
-        tree = spread(n=(there, "ab"), m=(here, "c"))
-        return written(tmp_path, tree | {"allocations": tree["allocations"] | {"a": changed}})
+        tree = make_spread_ensemble(n=(there, "ab"), m=(here, "c"))
+        return write_ensemble(tmp_path, tree | {"allocations": tree["allocations"] | {"a": changed}})
 
-    began, key = time.time(), deploy(here, file(version(1)))["id"]
-    before, whole = containers(bed, key), release in BEFORE_0_3
-    plan = applied(here, key, file(version(2)), "--dry-run")["Difference"]["allocations"]
+    began, key = time.time(), deploy(here, file(make_versioned_service(1)))["id"]
+    before, whole = list_containers(bed, key), release in BEFORE_0_3
+    plan = apply_ensemble(here, key, file(make_versioned_service(2)), "--dry-run")["Difference"][
+        "allocations"
+    ]
     assert [one["name"] for one in plan if "earlier release" in one["gap"]] == (["a", "b"] if whole else [])
-    for service, code in ((version(2), 0), (version(3, works=False), 1)):
-        applied(here, key, file(service), "--wait", code=code)
-        settles(bed, key, a=there, b=there, c=here)
+    for service, code in ((make_versioned_service(2), 0), (make_versioned_service(3, works=False), 1)):
+        apply_ensemble(here, key, file(service), "--wait", code=code)
+        wait_until_settled(bed, key, a=there, b=there, c=here)
         assert here.cli("exec", key, "a", "--", "sh", "-c", "echo $V").stdout == "2\n"
-    assert {name for name, one in containers(bed, key).items() if one == before[name]} == (
+    assert {name for name, one in list_containers(bed, key).items() if one == before[name]} == (
         {"c"} if whole else {"b", "c"}
     )
     if whole:
-        assert twice(runs_on(there.docker, began, time.time(), f"{LABEL}.allocation")) == []
-    shut(here, key)
-    wait_for(lambda: not lines(there), what="an empty ledger", timeout_s=60)
+        assert find_overlapping_runs(list_runs(there.docker, began, time.time(), f"{LABEL}.allocation")) == []
+    shut_down(here, key)
+    wait_for(lambda: not list_ledger_lines(there), what="an empty ledger", timeout_s=60)
 
 
 def test_earlier_release_gets_only_work_with_features_that_it_supports(
@@ -114,9 +132,9 @@ def test_earlier_release_gets_only_work_with_features_that_it_supports(
     here, there = bed.sites
     tree = {
         "allocations": {"web": WEB | {"execution": WEB["execution"] | {"pull_policy": "never"}}},
-        "nodes": {"one": {"allocations": ["web"], "peer": peer_of(there)}},
+        "nodes": {"one": {"allocations": ["web"], "peer": get_peer_id(there)}},
     }
-    found = plan(here, written(tmp_path, tree))
+    found = plan_deployment(here, write_ensemble(tmp_path, tree))
     assert found["placeable"] is (release != V0_1)
     assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == V0_1)
 
@@ -167,7 +185,7 @@ def test_job_without_a_disk_size_runs_with_a_fixed_one_at_the_earlier_release(be
 
 @only_with(V0_2, SOAK_0_1)
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
-    ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
+    ann, _ = check_volumes_stay_apart(*bed.sites, tmp_path)
     assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
 
 
@@ -185,24 +203,26 @@ def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_h
     bed: Bed, tmp_path: Path, orchestrator: int
 ) -> None:
     here, places = bed.sites[orchestrator], dict(zip(("new", "old"), bed.sites, strict=True))
-    nodes = {name: {"allocations": [name], "peer": peer_of(site)} for name, site in places.items()}
+    nodes = {name: {"allocations": [name], "peer": get_peer_id(site)} for name, site in places.items()}
     tree = {"version": "V1", "allocations": dict.fromkeys(places, WEB), "nodes": nodes}
-    key = deploy(here, written(tmp_path, tree))["id"]
-    assert not any(routers(site) for site in bed.sites)
+    key = deploy(here, write_ensemble(tmp_path, tree))["id"]
+    assert not any(list_routers(site) for site in bed.sites)
     if orchestrator == 0:
         assert "names do not reach" in here.cli("show", key).stdout
     for name, site in places.items():
         asks = ("timeout", "10", "wget", "-qO-", f"{site.url}/livez")
         reached = here.cli("exec", key, name, "--", *asks, check=False).returncode == 0
         assert reached is (name == "old" or site is here)
-    shut(here, key)
+    shut_down(here, key)
 
 
 @only_with(V0_2, SOAK_0_1)
 def test_earlier_release_gets_no_work_that_restricts_egress(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
-    nodes = {"one": {"allocations": ["web"], "peer": peer_of(there)}}
-    found = plan(here, written(tmp_path, {"egress": "none", "allocations": {"web": WEB}, "nodes": nodes}))
+    nodes = {"one": {"allocations": ["web"], "peer": get_peer_id(there)}}
+    found = plan_deployment(
+        here, write_ensemble(tmp_path, {"egress": "none", "allocations": {"web": WEB}, "nodes": nodes})
+    )
     assert not found["placeable"]
     assert "egress needs release 0.3.0" in json.dumps(found)
 
@@ -210,7 +230,7 @@ def test_earlier_release_gets_no_work_that_restricts_egress(bed: Bed, tmp_path: 
 def test_removed_site_can_no_longer_place_work(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
     here.cli("peers", "end", there.did)
-    assert refused(there, here) and not plan(there, pinned(here, tmp_path))["placeable"]
+    assert refused(there, here) and not plan_deployment(there, pinned(here, tmp_path))["placeable"]
 
 
 def refused(caller: BedSite, site: BedSite) -> bool:
@@ -218,4 +238,4 @@ def refused(caller: BedSite, site: BedSite) -> bool:
 
 
 def pinned(site: BedSite, folder: Path) -> str:
-    return written(folder, ensemble(a={"peer": peer_of(site)}))
+    return write_ensemble(folder, make_ensemble(a={"peer": get_peer_id(site)}))

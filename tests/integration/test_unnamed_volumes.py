@@ -19,7 +19,7 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.storage.volume.unnamed import derive_unnamed_volume_name, list_cascading_volumes
 from node.models import Volume
-from tests.integration.turns import Site, container, row, site
+from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.docker.engine import Engine
@@ -55,16 +55,16 @@ def image(docker_client: DockerClient, tmp_path_factory: pytest.TempPathFactory)
 class Shop:
     """Deployments of one owner and name with the allocation `db`."""
 
-    def __init__(self, site: Site, image: str) -> None:
+    def __init__(self, site: SteppedSite, image: str) -> None:
         self.site, self.image, self.owner = site, image, world.make_owner()
 
     def submit(
         self, *, execution: dict[str, Any] | None = None, replace: bool = False, **more: Any
     ) -> Deployment:
-        tree = container("sleep", "600", **more)
+        tree = make_container("sleep", "600", **more)
         tree["execution"] |= {"image": self.image} | (execution or {})
-        made = world.submit(
-            self.site.node, self.owner, world.ensemble({"db": tree}), name="shop", replace_same=replace
+        made = world.submit_ensemble(
+            self.site.node, self.owner, world.make_ensemble({"db": tree}), name="shop", replace_same=replace
         )
         deployment_advance(made.pk)
         return made
@@ -84,20 +84,20 @@ class Shop:
         start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
 
     def restart(self, deployment: Deployment) -> None:
-        before = row(deployment, "db")
+        before = get_allocation(deployment, "db")
         request_allocation_restart(before, actor="", name="alice")
         again = deployment.allocations.filter(status="running", attempt=before.attempt + 1)
         self.site.until(again.exists, "the restart")
 
     def sh(self, deployment: Deployment, line: str) -> list[str]:
-        key = row(deployment, "db").execution_id
+        key = get_allocation(deployment, "db").execution_id
         code, said = self.site.docker.run_inside(key, ["sh", "-c", line], timeout_s=30, max_bytes=999)
         assert code == 0, said
         return said.decode().split()
 
 
 @pytest.fixture
-def shop(image: str, site: Site) -> Shop:
+def shop(image: str, site: SteppedSite) -> Shop:
     return Shop(site, image)
 
 
@@ -131,10 +131,10 @@ def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:
     deployment = shop.deploy(resources=small)
     shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
     VOLUME_METER.measure(Volume.objects.get())
-    volume, db = Volume.objects.get(), row(deployment, "db")
+    volume, db = Volume.objects.get(), get_allocation(deployment, "db")
     enforce_disk_limit(db, volume.charges[db.pk])
-    run.collect(db.execution_id)
-    ended = row(deployment, "db")
+    run.collect_execution(db.execution_id)
+    ended = get_allocation(deployment, "db")
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
 
 
@@ -151,7 +151,7 @@ def test_concurrent_deployments_get_separate_unnamed_volumes(shop: Shop) -> None
     assert shop.sh(third, "cat /db/rows") == ["seed", "second"]
     shop.start(second)
     shop.reaches(second, states.FAILED)
-    assert f"shop ({third.pk[:8]}) has not ended, and has its volume" in row(second, "db").detail
+    assert f"shop ({third.pk[:8]}) has not ended, and has its volume" in get_allocation(second, "db").detail
 
 
 def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_it(shop: Shop) -> None:
@@ -161,7 +161,7 @@ def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_i
     assert shop.sh(inside, "cat /db/rows /db/sub/own") == ["seed", "mine"]
     same = shop.deploy(volumes=["data:/db/"], replace=True)
     assert shop.sh(same, "cat /db/own") == ["mine"]
-    assert [item["src"] for item in row(same, "db").spec["volume"]] == ["data"]
+    assert [item["src"] for item in get_allocation(same, "db").spec["volume"]] == ["data"]
 
 
 @pytest.mark.parametrize("then", ["restart", "replace"])

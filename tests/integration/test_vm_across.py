@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import chromium, log_in, visitor
-from tests.integration.test_across import fetched, held, peer_of, where
+from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.integration.test_across import fetch_url, get_held_resources, get_peer_id, get_placement
 from tests.support import guest
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.testbed import Bed
 
 pytestmark = pytest.mark.timeout(600)
@@ -22,26 +22,26 @@ BOOT = "cat /proc/sys/kernel/random/boot_id"
 
 def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     require("qemu")
-    guest.bootable(guest.make(tmp_path))
-    monkeypatch.setenv("SSH_KEY", guest.new_key(tmp_path))
-    ssh, page = free_port(), free_port()
-    file = str(guest.example(tmp_path, ssh, page))
+    guest.write_bootable_disk(guest.write_guest_files(tmp_path))
+    monkeypatch.setenv("SSH_KEY", guest.create_ssh_key(tmp_path))
+    ssh, page = find_free_port(), find_free_port()
+    file = str(guest.write_example(tmp_path, ssh, page))
     one = idle.sites[0]
-    before = [held(site) for site in idle.sites]
+    before = [get_held_resources(site) for site in idle.sites]
     one.cli("drain")
     try:
         answer = one.json("deploy", "-f", file, "--name", "far", "--wait", timeout_s=300)
         assert answer["status"] == "Running"
-        peer = where(one, answer["id"])["node1"]
-        (there,) = (site for site in idle.sites[1:] if peer_of(site) == peer)
-        began = guest.inside(tmp_path, there.address, ssh, BOOT)
-        assert fetched(f"http://{there.address}:{page}/") == "hello from the guest\n"
-        assert guest.read_by_client(one, "far") == "hello from the guest\n"
+        peer = get_placement(one, answer["id"])["node1"]
+        (there,) = (site for site in idle.sites[1:] if get_peer_id(site) == peer)
+        began = guest.run_in_guest(tmp_path, there.address, ssh, BOOT)
+        assert fetch_url(f"http://{there.address}:{page}/") == "hello from the guest\n"
+        assert guest.read_client_output(one, "far") == "hello from the guest\n"
         idle.cli("kill", there.name)
         idle.cli("start", there.name)
-        assert guest.inside(tmp_path, there.address, ssh, BOOT) == began
+        assert guest.run_in_guest(tmp_path, there.address, ssh, BOOT) == began
         assert one.cli("exec", "-T", "far", "server", "--", *BOOT.split()).stdout == began
-        with chromium() as browser, visitor(browser, one) as window:
+        with run_chromium() as browser, open_window(browser, one) as window:
             log_in(window)
             shown = window.open(f"/deployments/{answer['id']}/terminal/node1.server/")
             expect(shown.locator("#terminal-state")).to_have_text("connected")
@@ -51,7 +51,11 @@ def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch:
         wait_for(lambda: "powering off" in one.cli("logs", "far", "server").stdout, what="the end of the log")
     finally:
         one.cli("drain", "--off")
-    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=30)
+    wait_for(
+        lambda: [get_held_resources(site) for site in idle.sites] == before,
+        what="what was before",
+        timeout_s=30,
+    )
 
 
 def test_another_site_starts_lists_and_stops_a_machine_here(idle: Bed, tmp_path: Path) -> None:

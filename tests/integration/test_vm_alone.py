@@ -28,7 +28,7 @@ def test_vm_boots_and_runs_commands_without_docker(tmp_path: Path, kept: bool) -
     require("bwrap")
     files = tmp_path / "files"
     files.mkdir()
-    guest.make(files)
+    guest.write_guest_files(files)
     executor = SandboxedVmExecutor("did:key:vm-alone", tmp_path / "home", backend="bwrap")
     found = executor.check_availability()
     assert found.available and "alone" in (found.platforms or ()), found

@@ -38,7 +38,7 @@ def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
 
 
 def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
-    disk = boot_disks.with_grub(vm_rig.files, uefi=False)
+    disk = boot_disks.write_grub_disk(vm_rig.files, uefi=False)
     name = started(vm_rig, image=f"/files/{disk.name}")
     until_it_says(vm_rig, name, "guest is up")
     # A kept disk names its network interface after this place.
@@ -47,7 +47,7 @@ def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
 
 def test_a_disk_boots_that_has_only_an_efi_partition(vm_rig: VmRig) -> None:
     require("ovmf")
-    disk = boot_disks.with_grub(vm_rig.files, uefi=True)
+    disk = boot_disks.write_grub_disk(vm_rig.files, uefi=True)
     name = started(vm_rig, image=f"/files/{disk.name}")
     until_it_says(vm_rig, name, "guest is up")
     assert vm_rig.inside(name, "test", "-d", "/sys/firmware/efi")[2] == 0
@@ -58,7 +58,7 @@ def test_an_elf_kernel_with_the_arguments_of_firecracker_finds_its_disk_and_ends
 ) -> None:
     name = started(
         vm_rig,
-        kernel_image=f"/files/{boot_disks.uncompressed(vm_rig.files).name}",
+        kernel_image=f"/files/{boot_disks.write_uncompressed_kernel(vm_rig.files).name}",
         kernel_args="console=ttyS0 reboot=k panic=1 pci=off",
         initrd="/files/initrd",
         image="/files/disk.raw",
@@ -78,7 +78,7 @@ def test_a_node_without_uefi_names_the_package(
     vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch, table: str, code: bytes, params: dict[str, bool]
 ) -> None:
     monkeypatch.setattr(guest, "find_uefi_firmware", lambda: None)
-    boot_disks.partitioned(vm_rig.files / "empty.raw", table, EFI_SYSTEM, code=code)
+    boot_disks.write_partitioned_disk(vm_rig.files / "empty.raw", table, EFI_SYSTEM, code=code)
     name = started(vm_rig, image="/files/empty.raw", **params)
     assert wait_for(lambda: vm_rig.vm.inspect(name).cause, "the refusal") is Cause.START_FAILED
     detail = vm_rig.vm.inspect(name).detail
@@ -89,12 +89,12 @@ def test_a_disk_for_both_firmwares_needs_no_uefi(vm_rig: VmRig, monkeypatch: pyt
     monkeypatch.setattr(guest, "find_uefi_firmware", lambda: None)
     # mov dx, 0x3f8; mov al, "B"; out dx, al; mov al, "\n"; out dx, al; again: hlt; jmp again
     code = bytes.fromhex("baf803b042eeb00aeef4ebfd")
-    boot_disks.partitioned(vm_rig.files / "both.raw", "gpt", EFI_SYSTEM, code=code)
+    boot_disks.write_partitioned_disk(vm_rig.files / "both.raw", "gpt", EFI_SYSTEM, code=code)
     until_it_says(vm_rig, started(vm_rig, image="/files/both.raw"), "B\n")
 
 
 def test_the_log_says_that_a_disk_has_no_boot_loader(vm_rig: VmRig) -> None:
-    boot_disks.partitioned(vm_rig.files / "bare.raw", "gpt", LINUX)
+    boot_disks.write_partitioned_disk(vm_rig.files / "bare.raw", "gpt", LINUX)
     until_it_says(vm_rig, started(vm_rig, image="/files/bare.raw"), "the disk has no boot loader")
 
 
@@ -107,4 +107,4 @@ def test_the_kernel_of_any_distribution_becomes_an_elf_file(command: str) -> Non
         [require(program), *options], input=content, capture_output=True, check=True
     ).stdout
     size = b"" if program == "gzip" else len(content).to_bytes(4, "little")
-    assert boot_disks.unpacked(payload + size) == content
+    assert boot_disks.unpack_payload(payload + size) == content

@@ -11,7 +11,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
 
-def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:
+def check_volumes_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:
     """Two people use one name at a provider, and come back without naming it while their own site has room."""
     ann, ben = (Person.added(here, name, folder) for name in ("ann", "ben"))
     for person in (ann, ben):
@@ -24,7 +24,7 @@ def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[
 
 def test_two_users_have_separate_volumes_at_a_provider(idle: Bed, tmp_path: Path) -> None:
     here, there, _ = idle.sites
-    ann, ben = two_people_stay_apart(here, there, tmp_path)
+    ann, ben = check_volumes_stay_apart(here, there, tmp_path)
     wait_for(lambda: ann.volumes()["work"]["used_bytes"], what="its size", timeout_s=90)
     content = f"/volumes/{ann.volumes()['work']['id']}/files/content/"
     assert ann.get(content, path="/notes").text == "ann\nann\n"

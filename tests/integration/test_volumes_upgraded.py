@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.people import Person
-from tests.support.releases import V0_2, source_of
-from tests.support.testbed import made
+from tests.support.releases import V0_2, get_release_source
+from tests.support.testbed import create_testbed
 
 pytestmark = pytest.mark.timeout(900)
 
 
 def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
-    with made("--nodes", "2", "--release", f"{source_of(V0_2)}:1") as bed:
+    with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_2)}:1") as bed:
         new, old = bed.sites
         ann, ben = (Person.added(old, name, tmp_path) for name in ("ann", "ben"))
         cleo = Person.added(new, "cleo", tmp_path)

@@ -19,12 +19,12 @@ from dmsweb.cli.common.session import Session
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
 from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
-from tests.e2e.test_forward import forwarded, said
+from tests.e2e.test_forward import exchange_data, forward_port
 from tests.e2e.working import IMAGE
-from tests.support.envelopes import client_of
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.workers import Machines, machines
+from tests.support.workers import Machines, run_machines
 
 AMOUNTS = ("--cpu", "1", "--ram", "4GiB", "--disk", "2GiB", "--no-gpu")
 TICKS = 'echo "runs in $(hostname)"; i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.2; done'
@@ -36,17 +36,17 @@ def site() -> Iterator[Machines]:
     """Two further nodes have joined, and all three are onboarded."""
     for what in ("assets", "bwrap", "docker", "postgres", "redis"):
         require(what)
-    with machines() as found:
+    with run_machines() as found:
         for name in ("two", "three"):
             found.join(name)
         for name in ("two", "three"):
             found.reached(name, "not onboarded")
-            onboarded(found, "--node", name)
-        onboarded(found)
+            onboard_machine(found, "--node", name)
+        onboard_machine(found)
         yield found
 
 
-def onboarded(site: Machines, *which: str) -> None:
+def onboard_machine(site: Machines, *which: str) -> None:
     wait_for(
         lambda: site.host.cli("onboard", *AMOUNTS, *which, check=False).returncode == 0,
         timeout_s=90,
@@ -144,11 +144,11 @@ def test_a_port_and_a_volume_on_a_further_machine_are_reached_through_the_site(s
     text["allocations"]["echoes"]["execution"]["cmd"] = ["nc", "-ll", "-p", "7000", "-e", "cat"]
     made = site.host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(text))
     blob = os.urandom(5 << 20)
-    with forwarded(site.host, made["id"], "0:7000") as (port, _):
-        assert said(port, blob) == blob
-        assert {said(port, f"{number}".encode()) for number in range(3)} == {b"0", b"1", b"2"}
+    with forward_port(site.host, made["id"], "0:7000") as (port, _):
+        assert exchange_data(port, blob) == blob
+        assert {exchange_data(port, f"{number}".encode()) for number in range(3)} == {b"0", b"1", b"2"}
     (volume,) = [row for row in site.host.read("/volumes/")["items"] if row["name"] == "kept"]
-    with client_of(site.host, site.host.token) as http:
+    with make_rest_client(site.host, site.host.token) as http:
         files = f"/volumes/{volume['id']}/files/"
         assert http.put(files, params={"path": "/new"}, content=b"sent").json() == {"files": 1, "bytes": 4}
         assert http.get(f"{files}content/", params={"path": "/new"}).content == b"sent"

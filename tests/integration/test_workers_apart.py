@@ -21,11 +21,11 @@ import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, shown_deployment, visitor
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, wait_for_deployment_page
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
-from tests.support.trees import files_holding
+from tests.support.testbed import Bed, BedSite, create_testbed
+from tests.support.trees import find_files_containing
 
 pytestmark = pytest.mark.timeout(600)
 TICKS = "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.5; done"
@@ -41,14 +41,14 @@ def bed() -> Iterator[Bed]:
     with pytest.MonkeyPatch.context() as patch:
         for name, value in QUICK.items():
             patch.setenv(name, value)
-        with made("--nodes", "2", "--workers", "2", "--no-onboard") as found:
+        with create_testbed("--nodes", "2", "--workers", "2", "--no-onboard") as found:
             yield found
 
 
 @pytest.fixture(scope="module")
 def window(bed: Bed) -> Iterator[Visitor]:
     """A browser on the first site, logged in."""
-    with chromium() as browser, visitor(browser, bed.sites[0]) as opened:
+    with run_chromium() as browser, open_window(browser, bed.sites[0]) as opened:
         log_in(opened)
         yield opened
 
@@ -70,7 +70,7 @@ def idle(site: BedSite) -> bool:
     return {row["status"] for row in site.json("get", "deployments")["items"]} <= {"Completed", "Failed"}
 
 
-def ensemble(name: str, **node: Any) -> str:
+def make_ensemble(name: str, **node: Any) -> str:
     """Return an ensemble with one container, as JSON."""
     return json.dumps(
         {
@@ -93,7 +93,7 @@ def ensemble(name: str, **node: Any) -> str:
     )
 
 
-def node_of(bed: Bed, name: str) -> dict[str, Any]:
+def get_node(bed: Bed, name: str) -> dict[str, Any]:
     (found,) = [item for item in bed.sites[0].json("get", "nodes")["items"] if item["name"] == name]
     return dict(found)
 
@@ -103,25 +103,25 @@ def peer_ids(bed: Bed) -> dict[str, str]:
 
 
 @contextmanager
-def engine(machine: BedSite) -> Iterator[Any]:
+def connect_to_engine(machine: BedSite) -> Iterator[Any]:
     with closing(docker.DockerClient(base_url=machine.docker, timeout=20)) as client:
         yield client
 
 
-def containers(machine: BedSite, deployment: str = "", *, running: bool = True) -> list[Any]:
+def list_containers(machine: BedSite, deployment: str = "", *, running: bool = True) -> list[Any]:
     """Return the containers of a deployment on a machine's own engine, of any by default."""
-    with engine(machine) as client:
+    with connect_to_engine(machine) as client:
         labels = [f"dms.deployment={deployment}"] if deployment else ["dms.deployment"]
         return list(client.containers.list(all=not running, filters={"label": labels}, ignore_removed=True))
 
 
-def where(bed: Bed, deployment: str) -> list[str]:
+def find_running_machines(bed: Bed, deployment: str) -> list[str]:
     """Return the machines on which a container of the deployment runs."""
     up = [one for one in (*bed.sites, *bed.workers) if Path(one.docker.removeprefix("unix://")).exists()]
-    return [one.name for one in up if containers(one, deployment)]
+    return [one.name for one in up if list_containers(one, deployment)]
 
 
-def deployed(site: BedSite, text: str) -> str:
+def deploy_ensemble(site: BedSite, text: str) -> str:
     answer = site.json("deploy", "-f", "-", "--wait", "--timeout", "60", stdin=text, check=False)
     assert answer["status"] == "Running", answer
     return str(answer["id"])
@@ -171,7 +171,7 @@ def deploy(window: Visitor, text: str) -> str:
     page.locator("#source").fill(text)
     page.get_by_role("button", name="Deploy", exact=True).click()
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=60_000)
-    return shown_deployment(page)
+    return wait_for_deployment_page(page)
 
 
 def row_of(page: Page, name: str) -> Any:
@@ -195,20 +195,21 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
 
     # A container each through the dashboard, and one more on each for another site, over HTTPS' adapter.
     own = {
-        name.name: deploy(window, ensemble(f"on-{name.name}", peer=peers[name.name])) for name in bed.workers
+        name.name: deploy(window, make_ensemble(f"on-{name.name}", peer=peers[name.name]))
+        for name in bed.workers
     }
     theirs = {
-        name.name: deployed(two, ensemble(f"for-site2-{name.name}", peer=peers[name.name]))
+        name.name: deploy_ensemble(two, make_ensemble(f"for-site2-{name.name}", peer=peers[name.name]))
         for name in bed.workers
     }
     for worker in bed.workers:
         for key in (own[worker.name], theirs[worker.name]):
-            assert where(bed, key) == [worker.name]
+            assert find_running_machines(bed, key) == [worker.name]
         assert ledger(bed, worker.name) == 128
         row = allocation(two, theirs[worker.name])
         assert row["status"] == "running"
         wait_for(partial(logged, two, theirs[worker.name]), what="its log over both hops")
-    ran = {one.id for one in containers(lost)}
+    ran = {one.id for one in list_containers(lost)}
 
     page = window.open("/nodes/")
     page.evaluate("window.stayed = true")
@@ -234,7 +235,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     expect(page.locator("#timeline")).to_contain_text("unknown whether this still runs")
     # Who pins it now hears why not, on this site and on the other.
     for site in bed.sites:
-        refused = site.json("plan", "-f", "-", stdin=ensemble("x", peer=peers[lost.name]), check=False)
+        refused = site.json("plan", "-f", "-", stdin=make_ensemble("x", peer=peers[lost.name]), check=False)
         assert "presence" in {reason["check"] for reason in refused["reasons"]}, refused
     # The other site is told as well, while its share goes on.
     wait_for(
@@ -245,9 +246,9 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     bed.cli("start", lost.name)
     page = window.open("/nodes/")
     expect(row_of(page, lost.name)).to_contain_text("Ready", timeout=30_000)
-    assert {one.id for one in containers(lost)} == ran
+    assert {one.id for one in list_containers(lost)} == ran
     for name in (own[lost.name], theirs[lost.name]):
-        assert where(bed, name) == [lost.name]
+        assert find_running_machines(bed, name) == [lost.name]
     row = allocation(one, own[lost.name])
     assert (row["standing"], row["attempt"]) == ("running", 1)
     assert ledger(bed, lost.name) == 128
@@ -261,7 +262,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     for site, keys in ((one, own), (two, theirs)):
         for key in keys.values():
             site.cli("shutdown", key, "--wait")
-    assert [containers(worker, running=False) for worker in bed.workers] == [[], []]
+    assert [list_containers(worker, running=False) for worker in bed.workers] == [[], []]
     assert [ledger(bed, worker.name) for worker in bed.workers] == [0, 0]
     # The address is not one of https: the browser says which headers count for nothing there.
     assert [line for line in window.complaints if "trustworthy-origin" not in line] == []
@@ -275,7 +276,7 @@ def told(site: BedSite, deployment: str) -> str:
     return "\n".join(event["text"] for event in site.json("show", deployment)["events"])
 
 
-def elsewhere(bed: Bed, deployment: str, name: str) -> bool:
+def is_running_elsewhere(bed: Bed, deployment: str, name: str) -> bool:
     """Say whether it runs on another machine: the row and its allocations are read in two moments."""
     shown = bed.sites[0].json("show", deployment)
     rows = [(row["node"] != name, row["status"]) for row in shown["allocations"]]
@@ -285,13 +286,13 @@ def elsewhere(bed: Bed, deployment: str, name: str) -> bool:
 def moving(bed: Bed, window: Visitor) -> tuple[str, BedSite, BedSite]:
     """Run something that is placed anew when it is lost; return it, its machine, and the one that is free."""
     for worker in bed.workers:
-        if not node_of(bed, worker.name)["onboarded"]:
+        if not get_node(bed, worker.name)["onboarded"]:
             onboard(window, worker.name)
     peers = peer_ids(bed) | {"site2": bed.sites[1].json("status")["peer_id"]}
     others = [peers["site1"], peers["site2"]]
-    tree = json.loads(ensemble("moves", failure_recovery="redeploy")) | {"exclude_peers": others}
-    key = deployed(bed.sites[0], json.dumps(tree))
-    (name,) = where(bed, key)
+    tree = json.loads(make_ensemble("moves", failure_recovery="redeploy")) | {"exclude_peers": others}
+    key = deploy_ensemble(bed.sites[0], json.dumps(tree))
+    (name,) = find_running_machines(bed, key)
     machine, free = sorted(bed.workers, key=lambda one: one.name != name)
     return key, machine, free
 
@@ -303,12 +304,14 @@ def moment(text: str) -> datetime:
 def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, window: Visitor) -> None:
     key, machine, free = moving(bed, window)
     rest = [one.name for one in (*bed.sites, *bed.workers) if one.name != machine.name]
-    (first,) = containers(machine, key)
+    (first,) = list_containers(machine, key)
     bed.cli("partition", f"{machine.name}|{','.join(rest)}")
-    wait_for(lambda: elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1)
-    assert where(bed, key) == [free.name]
-    (second,) = containers(free, key)
-    with engine(machine) as client:
+    wait_for(
+        lambda: is_running_elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1
+    )
+    assert find_running_machines(bed, key) == [free.name]
+    (second,) = list_containers(free, key)
+    with connect_to_engine(machine) as client:
         ended = moment(client.containers.get(first.id).attrs["State"]["FinishedAt"])
     assert ended < moment(second.attrs["State"]["StartedAt"])
     row = allocation(bed.sites[0], key)
@@ -317,10 +320,10 @@ def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, 
 
     bed.cli("heal")
     wait_for(
-        lambda: node_of(bed, machine.name)["state"] == "ready", what="its return", timeout_s=90, every_s=1
+        lambda: get_node(bed, machine.name)["state"] == "ready", what="its return", timeout_s=90, every_s=1
     )
-    assert containers(machine, key, running=False) == []
-    assert where(bed, key) == [free.name]
+    assert list_containers(machine, key, running=False) == []
+    assert find_running_machines(bed, key) == [free.name]
     assert allocation(bed.sites[0], key)["attempt"] == 2
     assert ledger(bed, machine.name) == 0
 
@@ -329,17 +332,19 @@ def test_killed_worker_removes_reassigned_work_before_it_rejoins(bed: Bed, windo
     key, machine, free = moving(bed, window)
     page = window.open(f"/deployments/{key}/details/")
     bed.cli("kill", machine.name)
-    wait_for(lambda: elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1)
+    wait_for(
+        lambda: is_running_elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1
+    )
     expect(page.locator("#timeline")).to_contain_text("placing there again")
     expect(page.locator("#instances")).to_contain_text(free.name)
     fits(window)
     seen(window, "deployment-moved")
     # Nobody was left to end it: that is what its return is for.
-    assert len(containers(machine, key)) == 1
+    assert len(list_containers(machine, key)) == 1
     bed.cli("start", machine.name)
-    assert containers(machine, key, running=False) == []
-    wait_for(lambda: node_of(bed, machine.name)["state"] == "ready", what="its return")
-    assert where(bed, key) == [free.name]
+    assert list_containers(machine, key, running=False) == []
+    wait_for(lambda: get_node(bed, machine.name)["state"] == "ready", what="its return")
+    assert find_running_machines(bed, key) == [free.name]
     page = window.open(f"/deployments/{key}/")
     expect(page.locator("#allocations")).to_contain_text(free.name)
     assert [instance["attempt"] for instance in bed.sites[0].json("show", key)["allocations"]] == [2]
@@ -349,56 +354,58 @@ def test_a_further_machine_gets_secrets_from_its_site_and_through_it_from_anothe
     bed: Bed, window: Visitor
 ) -> None:
     worker = bed.workers[0]
-    if not node_of(bed, worker.name)["onboarded"]:
+    if not get_node(bed, worker.name)["onboarded"]:
         onboard(window, worker.name)
     value = "s3cr3t-for-a-further-machine"
-    tree = json.loads(ensemble("secretive", peer=peer_ids(bed)[worker.name]))
+    tree = json.loads(make_ensemble("secretive", peer=peer_ids(bed)[worker.name]))
     run = tree["allocations"]["box"]["execution"]
     run |= {"cmd": ["sh", "-c", 'echo "is $T"; sleep 600'], "environment": ["T=${secret:TOKEN}"]}
     for site in bed.sites:
         site.cli("secret", "set", "TOKEN", stdin=value)
-        key = deployed(site, json.dumps(tree))
-        (box,) = containers(worker, key)
+        key = deploy_ensemble(site, json.dumps(tree))
+        (box,) = list_containers(worker, key)
         assert f"T={value}" in box.attrs["Config"]["Env"]
         wait_for(lambda site=site, key=key: "is" in site.cli("logs", key).stdout, what="its log")
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("shutdown", key, "--wait")
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("secret", "delete", "TOKEN")
-    assert files_holding(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
+    assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
 
 
 def test_another_site_reschedules_the_work_of_a_lost_machine_of_this_site(bed: Bed, window: Visitor) -> None:
     for worker in bed.workers:
-        if not node_of(bed, worker.name)["onboarded"]:
+        if not get_node(bed, worker.name)["onboarded"]:
             onboard(window, worker.name)
     two = bed.sites[1]
     peers = peer_ids(bed) | {"site2": two.json("status")["peer_id"]}
-    tree = json.loads(ensemble("moves", failure_recovery="redeploy"))
+    tree = json.loads(make_ensemble("moves", failure_recovery="redeploy"))
     tree |= {"exclude_peers": [peers["site1"], peers["site2"]]}
-    key = deployed(two, json.dumps(tree))
-    (name,) = where(bed, key)
+    key = deploy_ensemble(two, json.dumps(tree))
+    (name,) = find_running_machines(bed, key)
     machine, free = sorted(bed.workers, key=lambda one: one.name != name)
     bed.cli("kill", machine.name, "--machine")
-    wait_for(lambda: where(bed, key) == [free.name], what="its new place", timeout_s=150, every_s=1)
+    wait_for(
+        lambda: find_running_machines(bed, key) == [free.name], what="its new place", timeout_s=150, every_s=1
+    )
     wait_for(lambda: two.json("show", key)["status"] == "Running", what="Running", timeout_s=30)
     bed.cli("start", machine.name)
-    wait_for(lambda: node_of(bed, machine.name)["state"] == "ready", what="its return")
-    assert containers(machine, key, running=False) == []
-    assert where(bed, key) == [free.name]
+    wait_for(lambda: get_node(bed, machine.name)["state"] == "ready", what="its return")
+    assert list_containers(machine, key, running=False) == []
+    assert find_running_machines(bed, key) == [free.name]
 
 
 def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: Visitor) -> None:
     key, machine, _ = moving(bed, window)
     bed.cli("kill", machine.name)
-    wait_for(lambda: node_of(bed, machine.name)["state"] == "node lost", what="its loss", timeout_s=60)
+    wait_for(lambda: get_node(bed, machine.name)["state"] == "node lost", what="its loss", timeout_s=60)
     ended = bed.sites[0].cli("shutdown", key, "--wait", check=False)
     assert ended.returncode == 4
     assert ended.stdout.endswith(f" is asked to stop, {machine.name} not reached yet\n")
     assert bed.sites[0].json("show", key)["status"] == "Completed"
     assert ledger(bed, machine.name) == 0
     bed.cli("start", machine.name)
-    assert containers(machine, key, running=False) == []
+    assert list_containers(machine, key, running=False) == []
 
 
 def test_database_and_broker_require_a_password_even_locally(bed: Bed) -> None:

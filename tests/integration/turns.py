@@ -24,7 +24,7 @@ from workers.runner.health.runner import HealthCheckRunner, HealthWakeup
 WAIT_S = 60.0
 
 
-class Site:
+class SteppedSite:
     """One node, its worker's turns taken by hand."""
 
     def __init__(self, node: Node, owner: Identity | None = None) -> None:
@@ -40,17 +40,19 @@ class Site:
         return self.executors["docker"]
 
     def deploy(self, allocations: dict[str, Any], deadline_s: float | None = None, **root: Any) -> Deployment:
-        tree = world.ensemble(allocations, **root)
-        deployment = world.submit(self.node, self.owner or world.make_owner(), tree, deadline_s=deadline_s)
+        tree = world.make_ensemble(allocations, **root)
+        deployment = world.submit_ensemble(
+            self.node, self.owner or world.make_owner(), tree, deadline_s=deadline_s
+        )
         deployment_advance(deployment.pk)
         return deployment
 
     def turn(self) -> None:
         """What a worker does all the time: start what waits, check, collect what has ended."""
-        run.take_up(self.node)
+        run.resume_work(self.node)
         self.runner.dispatch_due_checks()
         for row in Allocation.objects.filter(node=self.node, status="running"):
-            run.collect(row.execution_id)
+            run.collect_execution(row.execution_id)
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
         def look() -> bool:
@@ -60,18 +62,18 @@ class Site:
         wait_for(look, what, WAIT_S)
 
 
-def row(deployment: Deployment, name: str) -> Allocation:
+def get_allocation(deployment: Deployment, name: str) -> Allocation:
     return deployment.allocations.get(name=name)
 
 
-def container(*command: str, kind: str = "service", **more: Any) -> dict[str, Any]:
+def make_container(*command: str, kind: str = "service", **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": REFERENCE, "cmd": list(command)}
-    return world.allocation(kind, executor="docker", execution=execution) | more
+    return world.make_allocation(kind, executor="docker", execution=execution) | more
 
 
 @pytest.fixture
-def site(docker_client: DockerClient) -> Iterator[Site]:
-    made = Site(world.make_node())
+def site(docker_client: DockerClient) -> Iterator[SteppedSite]:
+    made = SteppedSite(world.make_node())
     did = made.node.identity.did
     yield made
     for execution in made.docker.list_executions(did):

@@ -25,7 +25,7 @@ MIB = 1 << 20
 def guest_files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a kernel, an initrd and a disk."""
     require("qemu")
-    return guest.make(tmp_path_factory.mktemp("guest"))
+    return guest.write_guest_files(tmp_path_factory.mktemp("guest"))
 
 
 class VmRig(Rig):

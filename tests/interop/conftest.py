@@ -13,11 +13,11 @@ from tests.support.require import require
 
 SOURCE = Path(__file__).parent / "go" / "main.go"
 
-Speak = Callable[[Iterable[tuple[str, bytes]]], list[bytes]]
+GoProgram = Callable[[Iterable[tuple[str, bytes]]], list[bytes]]
 
 
 @pytest.fixture(scope="session")
-def go(tmp_path_factory: pytest.TempPathFactory) -> Speak:
+def go(tmp_path_factory: pytest.TempPathFactory) -> GoProgram:
     """Send `(kind, data)` lines to Go and return what encoding/json made of each."""
     compiler = require("go")
     folder = tmp_path_factory.mktemp("go")

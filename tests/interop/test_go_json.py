@@ -13,7 +13,7 @@ from capabilities.rules.gojson import UINT64_MAX, dumpb, loads, quote
 from capabilities.token.rules.tokens import Token
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY, Handle
-from tests.interop.conftest import Speak
+from tests.interop.conftest import GoProgram
 
 COUNT = 10_000
 MAX_BYTES = 1 << 20
@@ -129,7 +129,7 @@ WRITE: dict[
 
 
 @pytest.mark.parametrize("kind", WRITE)
-def test_go_reserializes_our_json_to_identical_bytes(go: Speak, kind: str) -> None:
+def test_go_reserializes_our_json_to_identical_bytes(go: GoProgram, kind: str) -> None:
     make, parse, write = WRITE[kind]
     rng = random.Random(f"ours {kind}")
     values = [make(rng) for _ in range(COUNT)]
@@ -140,7 +140,7 @@ def test_go_reserializes_our_json_to_identical_bytes(go: Speak, kind: str) -> No
 
 
 @pytest.mark.parametrize("kind", WRITE)
-def test_python_reserializes_go_json_to_identical_bytes(go: Speak, kind: str) -> None:
+def test_python_reserializes_go_json_to_identical_bytes(go: GoProgram, kind: str) -> None:
     _, parse, write = WRITE[kind]
     seeds = [(f"make-{kind}", str(seed).encode()) for seed in range(COUNT)]
     for theirs in go(seeds):
@@ -156,7 +156,7 @@ def test_document_form_serializes_to_the_same_bytes(kind: str) -> None:
         assert dumpb(value.document()) == write(value)  # type: ignore[attr-defined]
 
 
-def test_invalid_utf8_strings_are_quoted_as_in_go(go: Speak) -> None:
+def test_invalid_utf8_strings_are_quoted_as_in_go(go: GoProgram) -> None:
     rng = random.Random("bytes")
     hostile = [
         b"\xff",
@@ -172,7 +172,7 @@ def test_invalid_utf8_strings_are_quoted_as_in_go(go: Speak) -> None:
         assert quote(data.decode("utf-8", "surrogateescape")).encode() == theirs
 
 
-def test_lone_surrogates_are_read_as_in_go(go: Speak) -> None:
+def test_lone_surrogates_are_read_as_in_go(go: GoProgram) -> None:
     """Lone surrogates become U+FFFD, each as often as in Go, so that a signature covers the same bytes."""
     rng = random.Random("broken")
     escapes = [
@@ -194,7 +194,7 @@ def test_lone_surrogates_are_read_as_in_go(go: Speak) -> None:
         assert Envelope.parse(body).to_json() == theirs
 
 
-def test_field_names_are_matched_case_insensitively_as_in_go(go: Speak) -> None:
+def test_field_names_are_matched_case_insensitively_as_in_go(go: GoProgram) -> None:
     rng = random.Random("case")
     bodies = []
     for _ in range(500):

@@ -25,7 +25,7 @@ from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
-from tests.unit.workers.p2p.running import Running, allowed, running
+from tests.unit.workers.p2p.running import RunningHost, make_broadcast_token, run_hosts
 
 pytestmark = pytest.mark.xdist_group("libp2p")
 HERE = Path(__file__).parent / "js"
@@ -106,9 +106,9 @@ def site() -> Iterator[Site]:
 
 
 @pytest.fixture(scope="module")
-def other(site: Site) -> Iterator[Running]:
+def other(site: Site) -> Iterator[RunningHost]:
     """Somebody beyond the site, whom js-libp2p does not know."""
-    with running() as make:
+    with run_hosts() as make:
         found = make(bootstrap=(addresses(site)[0],))
         wait_for(lambda: found.peers(), timeout_s=20, what="the site")
         yield found
@@ -123,7 +123,7 @@ def envelope(**changes: Any) -> Envelope:
         nonce=time.time_ns(),
         now_ns=time.time_ns(),
         timeout_s=60.0,
-        capabilities=allowed(STRANGER),
+        capabilities=make_broadcast_token(STRANGER),
         **values,
     ).sign(STRANGER)
 
@@ -156,7 +156,9 @@ def test_js_libp2p_receives_the_hello_broadcast(js: Js, site: Site) -> None:
     assert payload["Record"]["addresses"]
 
 
-def test_js_gossip_is_relayed_and_forged_messages_lower_its_score(js: Js, site: Site, other: Running) -> None:
+def test_js_gossip_is_relayed_and_forged_messages_lower_its_score(
+    js: Js, site: Site, other: RunningHost
+) -> None:
     js.do("dial", address=addresses(site)[0])
     js.do("subscribe", topic=HELLO)
     peer = site.document["peer_id"]

@@ -34,9 +34,9 @@ def run_pytest(arguments: Sequence[str], *, database: str = "sqlite", engine: st
         environment.pop(DATABASE_VARIABLE, None)
         if database == "postgresql":
             # Imported here because it needs pytest, which the launcher may just have installed.
-            from tests.support.services import postgres_cluster
+            from tests.support.services import run_postgres
 
-            environment[DATABASE_VARIABLE] = stack.enter_context(postgres_cluster())
+            environment[DATABASE_VARIABLE] = stack.enter_context(run_postgres())
         with _leave_ctrl_c_to_child():
             return subprocess.call([sys.executable, "-m", "pytest", *arguments], cwd=ROOT, env=environment)
 

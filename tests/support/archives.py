@@ -10,7 +10,7 @@ KINDS = {":c": tarfile.CHRTYPE, ":b": tarfile.BLKTYPE, ":p": tarfile.FIFOTYPE}
 TIME = 1_600_000_000
 
 
-def archive_of(*entries: str) -> io.BytesIO:
+def make_archive(*entries: str) -> io.BytesIO:
     """Return an archive of `folder/`, `file=content`, `link>target`, `name+first name`, `device:c` and `pipe:p`."""
     made = io.BytesIO()
     with tarfile.open(fileobj=made, mode="w") as tar:

@@ -16,7 +16,7 @@ from node.backup.models import BackupRepository
 from node.backup.rules.location import RepositoryLocation
 from node.backup.services import seal_repository_location
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from workers.storage.backup.access import get_backup_work_path
 from workers.storage.backup.restic import Restic
 
@@ -34,7 +34,7 @@ def set_up_repository(folder: Path) -> Restic:
     return restic
 
 
-def damage(folder: Path) -> None:
+def damage_repository(folder: Path) -> None:
     """Flip one bit in the largest file of a repository's data, as a failing disk would."""
     pack = max(folder.glob("data/*/*"), key=lambda path: path.stat().st_size)
     data = bytearray(pack.read_bytes())
@@ -60,7 +60,7 @@ def _server(command: list[str], port: int, host: str = "127.0.0.1", **variables:
             process.kill()
 
 
-def minio_variables(home: str) -> dict[str, str]:
+def make_minio_environment(home: str) -> dict[str, str]:
     """Return the environment of a MinIO that admits `S3_KEYS`, and calls nobody."""
     user, password = S3_KEYS.values()
     offline = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
@@ -68,25 +68,25 @@ def minio_variables(home: str) -> dict[str, str]:
 
 
 @contextmanager
-def s3_server(folder: Path, host: str = "127.0.0.1") -> Iterator[str]:
+def run_s3_server(folder: Path, host: str = "127.0.0.1") -> Iterator[str]:
     """Run MinIO, which admits `S3_KEYS`; yield the address of a repository in a bucket that does not exist yet."""
-    port = free_port()
+    port = find_free_port()
     command = [require("minio"), "server", "--quiet", "--address", f"{host}:{port}", str(folder / "data")]
-    with _server(command, port, host, **minio_variables(str(folder))):
+    with _server(command, port, host, **make_minio_environment(str(folder))):
         ready = f"http://{host}:{port}/minio/health/cluster"
         wait_for(lambda: httpx.get(ready, trust_env=False).is_success, timeout_s=60, what="MinIO's disk")
         yield f"s3:http://{host}:{port}/backups/site"
 
 
 @contextmanager
-def sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
+def run_sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
     """Run Dropbear; yield the address of a repository, the file of the one key that it admits, and its host key.
 
     It reads the admitted keys from the user's home, so it gets a list of users of its own.
     """
     require("root")
     require("ssh")
-    key, host, port = folder / "key", folder / "host", free_port()
+    key, host, port = folder / "key", folder / "host", find_free_port()
     (folder / ".ssh").mkdir(mode=0o700, parents=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     key.with_suffix(".pub").rename(folder / ".ssh" / "authorized_keys")
@@ -117,9 +117,9 @@ def sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
 
 
 @contextmanager
-def s3_bucket(folder: Path, at: str = "127.0.0.1") -> Iterator[str]:
+def serve_s3_bucket(folder: Path, at: str = "127.0.0.1") -> Iterator[str]:
     """Run MinIO; yield the address of a folder in a bucket that exists."""
-    with s3_server(folder, at) as address:
+    with run_s3_server(folder, at) as address:
         host, bucket, _ = address.removeprefix("s3:http://").split("/")
         access_key, secret_key = S3_KEYS.values()
         Minio(host, access_key=access_key, secret_key=secret_key, secure=False).make_bucket(bucket)

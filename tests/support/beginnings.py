@@ -33,7 +33,7 @@ class _Beginning:
 _kept: dict[str, _Beginning] = {}
 
 
-def begin(name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Made]:
+def load_cached_rows(name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Made]:
     """Return a node's key and what `make` returns for it: rows, which are in the database then.
 
     What a process remembers of earlier rows is forgotten. `make` is called again where the database has such rows

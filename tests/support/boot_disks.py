@@ -25,7 +25,7 @@ menuentry guest {
 MODULES = "part_msdos part_gpt fat normal linux serial terminal font all_video gfxterm"
 
 
-def partitioned(disk: Path, table: str, kind: str, *, code: bytes = b"") -> Path:
+def write_partitioned_disk(disk: Path, table: str, kind: str, *, code: bytes = b"") -> Path:
     """Write an empty disk with one partition; `code` is the program in its first sector."""
     with disk.open("wb") as file:
         file.truncate(34 * MIB)
@@ -35,14 +35,14 @@ def partitioned(disk: Path, table: str, kind: str, *, code: bytes = b"") -> Path
     return disk
 
 
-def with_grub(folder: Path, *, uefi: bool) -> Path:
+def write_grub_disk(folder: Path, *, uefi: bool) -> Path:
     """Write a disk with the kernel and the initrd of `folder`, which only this firmware can boot."""
     modules = Path(require("grub_uefi" if uefi else "grub_bios"))
     disk, core, menu = (folder / name for name in (f"{modules.name}.raw", "BOOTX64.EFI", "grub.cfg"))
     place = ["-p", "/"] if uefi else ["-p", "(hd0,msdos1)/", "biosdisk"]
     _run("grub-mkimage", "-O", modules.name, "-o", core, *place, *MODULES.split())
     menu.write_text(MENU)
-    partitioned(disk, *(("gpt", EFI_SYSTEM) if uefi else ("dos", LINUX)))
+    write_partitioned_disk(disk, *(("gpt", EFI_SYSTEM) if uefi else ("dos", LINUX)))
     partition = ["-i", f"{disk}@@1M"]
     _run("mformat", *partition, "-T", str(32 * MIB // SECTOR), "-h", "64", "-s", "32", "::")
     _run(
@@ -57,17 +57,17 @@ def with_grub(folder: Path, *, uefi: bool) -> Path:
     return disk
 
 
-def uncompressed(folder: Path) -> Path:
+def write_uncompressed_kernel(folder: Path) -> Path:
     """Write the ELF file that the kernel of `folder` holds, as Firecracker takes it."""
     kernel = (folder / "vmlinuz").read_bytes()
     # https://docs.kernel.org/arch/x86/boot.html: setup_sects, payload_offset and payload_length
     offset, length = (int.from_bytes(kernel[at : at + 4], "little") for at in (0x248, 0x24C))
     start = (kernel[0x1F1] + 1) * SECTOR + offset
-    (folder / "vmlinux").write_bytes(unpacked(kernel[start : start + length]))
+    (folder / "vmlinux").write_bytes(unpack_payload(kernel[start : start + length]))
     return folder / "vmlinux"
 
 
-def unpacked(payload: bytes) -> bytes:
+def unpack_payload(payload: bytes) -> bytes:
     """Return what a kernel's payload holds. Each distribution chooses the format, and the first bytes tell it."""
     program = next((name for magic, name in FORMATS.items() if payload.startswith(magic)), None)
     assert program, f"the kernel is packed in an unknown format: {payload[:6].hex()}"

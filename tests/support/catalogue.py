@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.support.git_server import git
+from tests.support.git_server import run_git
 
 NOTES_FILE = "templates/compose/notes.yaml"
 # Its page shows a greeting and its address. It is healthy while its password is the one in its volume.
@@ -58,6 +58,6 @@ def commit(folder: Path, files: Mapping[str, str]) -> None:
     for path, text in files.items():
         (folder / path).parent.mkdir(parents=True, exist_ok=True)
         (folder / path).write_text(text)
-    git(folder, "init", "-q", "-b", "main")
-    git(folder, "add", ".")
-    git(folder, "commit", "-qm", "Change the templates")
+    run_git(folder, "init", "-q", "-b", "main")
+    run_git(folder, "add", ".")
+    run_git(folder, "commit", "-qm", "Change the templates")

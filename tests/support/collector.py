@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 
 
 class Server(ThreadingHTTPServer):
@@ -36,7 +36,7 @@ class Span(NamedTuple):
     links: list[str]
 
 
-def spans_of(content: bytes) -> list[Span]:
+def parse_spans(content: bytes) -> list[Span]:
     """Read what OpenTelemetry's exporter sends."""
     return [
         Span(
@@ -66,7 +66,7 @@ class Collector:
         self.headers: dict[str, str] = {}
         self.status = 200
         self.asked = 0
-        self._port = free_port()
+        self._port = find_free_port()
         self._server: Server | None = None
 
     @property
@@ -96,7 +96,7 @@ class Collector:
                                 record | {"resource": resource["resource"]} for record in scope["logRecords"]
                             ]
                 if status == 200 and self.path == "/v1/traces":
-                    mine.spans += spans_of(content)
+                    mine.spans += parse_spans(content)
                 self.send_response(status)
                 self.send_header("Content-Length", "2")
                 self.end_headers()
@@ -118,7 +118,7 @@ class Collector:
 
 
 @contextmanager
-def collector() -> Iterator[Collector]:
+def run_collector() -> Iterator[Collector]:
     """Give a listening collector."""
     made = Collector()
     made.start()

@@ -21,7 +21,7 @@ OFFERS = {
 each_offer = pytest.mark.parametrize("offer", OFFERS.values(), ids=OFFERS)
 
 
-def posted(url: str, bodies: Sequence[str], *options: str) -> list[str]:
+def post_with_curl(url: str, bodies: Sequence[str], *options: str) -> list[str]:
     """Post the bodies over one connection, and return the answers, which must be single lines."""
     command = ["curl"]
     for body in bodies:

@@ -103,7 +103,7 @@ def _no_json(text: str) -> None:
 
 
 @contextmanager
-def elastic() -> Iterator[Elastic]:
+def run_elastic() -> Iterator[Elastic]:
     """Give a listening one."""
     made = Elastic()
     thread = threading.Thread(target=made.server.serve_forever, args=(0.05,), daemon=True)

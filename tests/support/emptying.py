@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 KEPT = frozenset({"auth_permission", "django_content_type"})
 
 
-def empty(case: TransactionTestCase) -> None:
+def empty_databases(case: TransactionTestCase) -> None:
     """Delete the rows of the databases that a test may use. Takes the place of `_fixture_teardown`."""
     for name in case._databases_names(include_mirrors=False):
         connection = connections[name]

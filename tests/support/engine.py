@@ -69,7 +69,7 @@ APPLETS = [
 ]
 
 
-def traits(docker_client: DockerClient) -> EngineTraits:
+def get_traits(docker_client: DockerClient) -> EngineTraits:
     """Return what the engine of the tests can do."""
     return EngineTraits.from_engine_info(docker_client.version(), docker_client.info())
 
@@ -79,12 +79,12 @@ def is_podman() -> bool:
     return os.environ.get(ENGINE_VARIABLE) == PODMAN
 
 
-def unless_podman(why: str) -> pytest.MarkDecorator:
+def skip_on_podman(why: str) -> pytest.MarkDecorator:
     """Leave a test out of `./dms test --engine podman`, because it shows something that only Docker has."""
     return pytest.mark.skipif(is_podman(), reason=f"Podman {why}")
 
 
-def client() -> DockerClient:
+def connect_to_engine() -> DockerClient:
     """Return a client of the engine that answers, or end the test with the reason."""
     import docker
 
@@ -92,7 +92,7 @@ def client() -> DockerClient:
     return docker.from_env(timeout=60)
 
 
-def busybox_image(docker_client: DockerClient, tag: str = "dms-test/busybox:latest") -> str:
+def ensure_busybox_image(docker_client: DockerClient, tag: str = "dms-test/busybox:latest") -> str:
     """Make sure that a small image with a shell exists under `tag`; return the tag."""
     from docker.errors import ImageNotFound
 
@@ -100,11 +100,11 @@ def busybox_image(docker_client: DockerClient, tag: str = "dms-test/busybox:late
         docker_client.images.get(tag)
     except ImageNotFound:
         repository, _, version = tag.rpartition(":")
-        docker_client.api.import_image_from_data(busybox_tar(), repository=repository, tag=version)
+        docker_client.api.import_image_from_data(make_busybox_tar(), repository=repository, tag=version)
     return tag
 
 
-def busybox_tar() -> bytes:
+def make_busybox_tar() -> bytes:
     """Return a root file system: one static busybox and links to it."""
     program = Path(require("busybox")).resolve()
     buffer = io.BytesIO()

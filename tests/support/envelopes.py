@@ -42,7 +42,7 @@ class Signer:
 
     def http(self) -> httpx.Client:
         """Return a client of the site's REST API."""
-        return client_of(self.site, self.token or self.site.token)
+        return make_rest_client(self.site, self.token or self.site.token)
 
     def node(self) -> Handle:
         """Ask the site how its node is addressed."""
@@ -95,12 +95,12 @@ class Signer:
         return json.loads(reply.message or b"null")
 
 
-def client_of(site: Site, token: str) -> httpx.Client:
+def make_rest_client(site: Site, token: str) -> httpx.Client:
     """Return a client of the site's REST API with this bearer token, none when it is empty."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     return httpx.Client(base_url=f"{site.url}/api/v1", headers=headers, timeout=60, trust_env=False)
 
 
-def tampered(envelope: Envelope) -> Envelope:
+def tamper_with_message(envelope: Envelope) -> Envelope:
     """Return the envelope with another message under the old signature."""
     return replace(envelope, message=b'{"changed":true}')

@@ -8,7 +8,7 @@ EFFORT_VARIABLE = "DMS_TEST_EFFORT"
 SEED_VARIABLE = "DMS_TEST_SEED"
 
 
-def tries_all() -> bool:
+def is_full_run() -> bool:
     """Say whether this is a release run or a soak."""
     return bool(os.environ.get(EFFORT_VARIABLE))
 
@@ -18,16 +18,16 @@ def is_soak() -> bool:
     return os.environ.get(EFFORT_VARIABLE) == "soak"
 
 
-def examples(count: int) -> int:
+def count_examples(count: int) -> int:
     """Return the number of examples of a property test: `count` in a release run or a soak, else a fifth of it."""
-    return count if tries_all() else max(1, count // 5)
+    return count if is_full_run() else max(1, count // 5)
 
 
-def search_length(full: int) -> int:
+def get_search_length(full: int) -> int:
     """Return the length of a random search: `full` in a soak, else a tenth of it."""
     return full if is_soak() else max(1, full // 10)
 
 
-def search_seed() -> int:
+def get_search_seed() -> int:
     """Return the seed of this run. It is 0 outside release runs and soaks, so that no change fails by chance."""
     return int(os.environ.get(SEED_VARIABLE) or 0)

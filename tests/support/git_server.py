@@ -14,7 +14,7 @@ from pathlib import Path
 PERSON = ("-c", "user.name=Ada", "-c", "user.email=ada@example.org")
 
 
-def git(folder: Path, *words: str) -> str:
+def run_git(folder: Path, *words: str) -> str:
     """Run git in a folder, without the settings of this machine."""
     environment = os.environ | {"GIT_CONFIG_NOSYSTEM": "1", "GIT_CONFIG_GLOBAL": os.devnull}
     command = ["git", *PERSON, *words]
@@ -23,7 +23,7 @@ def git(folder: Path, *words: str) -> str:
 
 
 @contextmanager
-def serving(
+def serve_repositories(
     folder: Path, *, login: str = "", moved_to: str = "", seen: list[str] | None = None
 ) -> Iterator[str]:
     """Serve the repositories in a folder, and give the address of the folder.

@@ -63,14 +63,14 @@ while :; do setsid cttyhack sh; done
 """
 
 
-def kernel_of() -> Path:
+def find_kernel() -> Path:
     """Return the newest kernel for guests on this machine."""
     return Path(require("guest_kernel"))
 
 
-def make(folder: Path) -> Path:
+def write_guest_files(folder: Path) -> Path:
     """Write `vmlinuz`, `initrd` and a disk into `folder`, and return it."""
-    busybox, kernel = require("busybox"), kernel_of()
+    busybox, kernel = require("busybox"), find_kernel()
     root = folder / "root"
     for name in ("bin", "etc", "proc", "sys", "dev", "modules", "tmp"):
         (root / name).mkdir(parents=True)
@@ -116,8 +116,8 @@ def make(folder: Path) -> Path:
     return folder
 
 
-def bootable(folder: Path) -> Path:
-    """Write `disk.qcow2`, which starts the files of `make` with a boot loader of its own, and return it."""
+def write_bootable_disk(folder: Path) -> Path:
+    """Write `disk.qcow2`, which starts the files of `write_guest_files` with its own boot loader; return it."""
     syslinux = require("syslinux")
     (folder / "syslinux.cfg").write_text(
         "DEFAULT guest\nLABEL guest\nKERNEL vmlinuz\nINITRD initrd\nAPPEND console=ttyS0\n"
@@ -136,7 +136,7 @@ def bootable(folder: Path) -> Path:
     return disk
 
 
-def example(folder: Path, ssh: int, page: int) -> Path:
+def write_example(folder: Path, ssh: int, page: int) -> Path:
     """Write the example with less of everything, other ports, and a container that reads the guest's page."""
     tree = yaml.safe_load((ROOT / "examples/vm.yaml").read_text())
     server = tree["allocations"]["server"]
@@ -160,8 +160,8 @@ def example(folder: Path, ssh: int, page: int) -> Path:
     return file
 
 
-def read_by_client(site: Site, deployment: str) -> str:
-    """Return what the container of `example` has printed. A deployment is Running before its tasks have ended."""
+def read_client_output(site: Site, deployment: str) -> str:
+    """Return what the container of `write_example` has printed. A deployment is Running before its tasks have ended."""
 
     def ended() -> dict[str, Any] | None:
         client = {row["name"]: row for row in site.json("show", deployment)["allocations"]}["node1.client"]
@@ -174,15 +174,15 @@ def read_by_client(site: Site, deployment: str) -> str:
     )
 
 
-def new_key(folder: Path) -> str:
-    """Make a key for `inside`, and return its public half."""
+def create_ssh_key(folder: Path) -> str:
+    """Make a key for `run_in_guest`, and return its public half."""
     for name in ("ssh", "dropbear"):
         require(name)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(folder / "key")], check=True)
     return (folder / "key.pub").read_text().strip()
 
 
-def inside(folder: Path, address: str, port: int, command: str) -> str:
+def run_in_guest(folder: Path, address: str, port: int, command: str) -> str:
     """Run a command in a guest through SSH, and return what it prints."""
     options = {"StrictHostKeyChecking": "no", "UserKnownHostsFile": str(folder / "known"), "BatchMode": "yes"}
     words = ["ssh", "-i", str(folder / "key"), "-p", str(port)]

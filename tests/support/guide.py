@@ -49,13 +49,13 @@ class Command:
     shown_output: str | None = None
 
 
-def guide_pages() -> list[Path]:
+def list_guide_pages() -> list[Path]:
     """Return the pages of the guide in the order of the contents."""
     names = (entry.name for chapter in load_chapters() for entry in chapter.entries)
     return [map_page_sources()[name] for name in names if name.startswith("guide/")]
 
 
-def steps_of(page: Path) -> Iterator[SavedFile | Command]:
+def parse_steps(page: Path) -> Iterator[SavedFile | Command]:
     """Yield what the reader of a page does, in its order."""
     for example in EXAMPLE.finditer(page.read_text(encoding="utf-8")):
         language, text, output = example.groups()

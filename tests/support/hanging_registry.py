@@ -15,7 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from docker import DockerClient
 from docker.errors import APIError
 
-from tests.support.engine import busybox_tar
+from tests.support.engine import make_busybox_tar
 
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 HANG_MAX_S = 600
@@ -41,7 +41,7 @@ class HangingRegistry(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.image = f"127.0.0.1:{self.server_port}/hanging:1"
         self.hangs, self.answers = threading.Event(), threading.Event()
-        files = busybox_tar()
+        files = make_busybox_tar()
         layer = gzip.compress(files, compresslevel=1)
         config = {
             "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
@@ -89,7 +89,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def hanging_registry(client: DockerClient) -> Iterator[HangingRegistry]:
+def run_hanging_registry(client: DockerClient) -> Iterator[HangingRegistry]:
     """Serve for the time of a block, and remove the image from the engine afterwards."""
     with HangingRegistry() as registry:
         threading.Thread(target=registry.serve_forever, daemon=True).start()

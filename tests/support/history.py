@@ -29,7 +29,7 @@ class Run:
     container: str
 
 
-def runs_on(engine: str, since_s: float, until_s: float, label: str) -> list[Run]:
+def list_runs(engine: str, since_s: float, until_s: float, label: str) -> list[Run]:
     """Return what ran on an engine in the time; `engine` is the address of its socket."""
     told = subprocess.run(
         [
@@ -45,7 +45,7 @@ def runs_on(engine: str, since_s: float, until_s: float, label: str) -> list[Run
 
 
 @contextmanager
-def recorded(engine: str, file: Path, label: str) -> Iterator[Callable[[], list[Run]]]:
+def record_runs(engine: str, file: Path, label: str) -> Iterator[Callable[[], list[Run]]]:
     """Give a function that returns what has run since the block began. The engine keeps only its last 256 events."""
     with file.open("w") as out, subprocess.Popen(["docker", "-H", engine, *EVENTS], stdout=out) as listening:
         try:
@@ -69,7 +69,7 @@ def _runs_in(events: str, engine: str, label: str) -> list[Run]:
     return [run for run in found if run.allocation]
 
 
-def twice(runs: Iterable[Run]) -> list[tuple[Run, Run]]:
+def find_overlapping_runs(runs: Iterable[Run]) -> list[tuple[Run, Run]]:
     """Return every two containers of one allocation that ran at the same moment."""
     ordered: Sequence[Run] = sorted(runs)
     return [

@@ -26,7 +26,7 @@ from docker.models.containers import Container
 from dmsweb.testbed.shell import build_netns_prefix
 from tests.support.connections import pool_sites
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL
 
 TIMEOUT_S = 120
@@ -263,7 +263,7 @@ def pool_homes_behind_routers(kinds: str, settings: Mapping[str, str]) -> Iterat
 
 @contextmanager
 def _start_computers(settings: Mapping[str, str], *options: str) -> Iterator[Homes]:
-    with patch.dict(os.environ, settings), made(*options) as bed, ExitStack() as stack:
+    with patch.dict(os.environ, settings), create_testbed(*options) as bed, ExitStack() as stack:
         laptop, *lenders = (
             Computer(bed, site, stack.enter_context(closing(docker.DockerClient(site.docker))))
             for site in bed.sites

@@ -77,7 +77,7 @@ def _hash(data: bytes) -> str:
 
 
 @contextmanager
-def hub(host: str) -> Iterator[Hub]:
+def run_hub(host: str) -> Iterator[Hub]:
     """Serve on an address of this machine."""
     with Hub(host) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -87,7 +87,7 @@ class Provider:
 
 
 @contextmanager
-def identity_provider() -> Iterator[Provider]:
+def run_identity_provider() -> Iterator[Provider]:
     """Run one on a port of this machine."""
     provider = Provider()
 

@@ -47,29 +47,33 @@ def main() -> int:
     if mode == "huge":
         asked.out.write_text("{" + " " * 100_000 + "}")
         return 0
-    answer = key(asked.account) if asked.verb == "key" else signature(asked.account, asked.message, mode)
+    answer = (
+        derive_public_key(asked.account)
+        if asked.verb == "key"
+        else sign_message(asked.account, asked.message, mode)
+    )
     asked.out.write_text(json.dumps(answer))
     return 0
 
 
-def secret(account: int) -> int:
+def derive_private_key(account: int) -> int:
     """Return the private key of an account."""
     seed = os.environ.get("STAND_IN_SEED", "one")
     return int.from_bytes(hashlib.sha256(f"{seed}/{account}".encode()).digest(), "big")
 
 
-def key(account: int) -> dict[str, str]:
+def derive_public_key(account: int) -> dict[str, str]:
     """Return the public key, in 65 bytes, and its address."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
     keccak256 = _keccak256()
-    public = ec.derive_private_key(secret(account), ec.SECP256K1()).public_key()
+    public = ec.derive_private_key(derive_private_key(account), ec.SECP256K1()).public_key()
     point = public.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
     return {"key": point.hex(), "address": "0x" + keccak256(point[1:])[-20:].hex()}
 
 
-def signature(account: int, message: str, mode: str) -> dict[str, object]:
+def sign_message(account: int, message: str, mode: str) -> dict[str, object]:
     """Return v, r and s over the personal message."""
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -78,7 +82,7 @@ def signature(account: int, message: str, mode: str) -> dict[str, object]:
     data = bytes.fromhex(message)
     if mode == "other message":
         data += b"!"
-    signer = ec.derive_private_key(secret(account), ec.SECP256K1())
+    signer = ec.derive_private_key(derive_private_key(account), ec.SECP256K1())
     if mode == "plain":
         r, s = decode_dss_signature(signer.sign(data, ec.ECDSA(hashes.SHA256())))
     else:

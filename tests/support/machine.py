@@ -112,7 +112,7 @@ class Machine:
 
 
 @contextmanager
-def machines(names: Sequence[str]) -> Iterator[list[Machine]]:
+def boot_machines(names: Sequence[str]) -> Iterator[list[Machine]]:
     """Boot machines with a common network, and end them afterwards with everything that runs there."""
     folder = Path(tempfile.mkdtemp(prefix="dms-machines-"))
     started: list[tuple[subprocess.Popen[bytes], Machine]] = []

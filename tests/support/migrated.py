@@ -17,7 +17,7 @@ from pathlib import Path
 
 from dmsweb.home import Home
 from tests.support.home import ROOT_VARIABLE
-from tests.support.services import postgres_database
+from tests.support.services import create_postgres_database
 
 POSTGRES_TEMPLATE = "dms_migrated"
 SQLITE = "sqlite"
@@ -35,7 +35,7 @@ connections.close_all()
 NAMES = {"default": "dms.sqlite3", "nonces": "nonces.sqlite3"}
 
 
-def tables_give(home: Path, database_url: str = "") -> None:
+def copy_into_home(home: Path, database_url: str = "") -> None:
     """Put migrated databases into an empty home, or the record that the one of `database_url` is migrated."""
     if database_url:
         record = _postgres(database_url).path("db", "migrated.json")
@@ -48,7 +48,7 @@ def tables_give(home: Path, database_url: str = "") -> None:
                 shutil.copyfile(path, home / "db" / path.name)
 
 
-def django_tables_give(databases: Mapping[str, Mapping[str, object]]) -> None:
+def prepare_test_databases(databases: Mapping[str, Mapping[str, object]]) -> None:
     """Let Django find its test databases migrated; to be said before it looks for them."""
     for alias, settings in databases.items():
         test = settings["TEST"]
@@ -56,10 +56,10 @@ def django_tables_give(databases: Mapping[str, Mapping[str, object]]) -> None:
         if str(settings["ENGINE"]).endswith("sqlite"):
             shutil.copyfile(_sqlite().path("db", NAMES[alias]), str(test["NAME"]))
         else:
-            test["TEMPLATE"] = postgres_template(os.environ["DATABASE_URL"])
+            test["TEMPLATE"] = ensure_postgres_template(os.environ["DATABASE_URL"])
 
 
-def postgres_template(url: str) -> str:
+def ensure_postgres_template(url: str) -> str:
     """Return the name of a migrated database in the cluster of `url`, to make others from."""
     _postgres(url)
     return POSTGRES_TEMPLATE
@@ -72,7 +72,7 @@ def _sqlite() -> Home:
 def _postgres(url: str) -> Home:
     cluster = url.rpartition("/")[0]
     name = hashlib.sha256(cluster.encode()).hexdigest()[:8]
-    return _made(name, lambda: {"DATABASE_URL": postgres_database(url, POSTGRES_TEMPLATE)})
+    return _made(name, lambda: {"DATABASE_URL": create_postgres_database(url, POSTGRES_TEMPLATE)})
 
 
 def _made(name: str, database: Callable[[], dict[str, str]]) -> Home:

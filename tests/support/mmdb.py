@@ -19,15 +19,17 @@ def _head(kind: int, size: int) -> bytes:
     return bytes([low, kind - 7]) + more if kind > 7 else bytes([kind << 5 | low]) + more
 
 
-def encoded(value: Any, kind: int = UINT16) -> bytes:
+def encode_value(value: Any, kind: int = UINT16) -> bytes:
     """Return a value as the data section holds it; `kind`: of numbers."""
     if isinstance(value, str):
         return _head(TEXT, len(value.encode())) + value.encode()
     if isinstance(value, Mapping):
-        parts = [encoded(key) + encoded(item, KINDS.get(key, UINT16)) for key, item in value.items()]
+        parts = [
+            encode_value(key) + encode_value(item, KINDS.get(key, UINT16)) for key, item in value.items()
+        ]
         return _head(MAP, len(parts)) + b"".join(parts)
     if isinstance(value, list):
-        return _head(ARRAY, len(value)) + b"".join(encoded(item) for item in value)
+        return _head(ARRAY, len(value)) + b"".join(encode_value(item) for item in value)
     if isinstance(value, float):
         return _head(DOUBLE, 8) + struct.pack(">d", value)
     number = int(value)
@@ -35,7 +37,7 @@ def encoded(value: Any, kind: int = UINT16) -> bytes:
     return _head(kind, len(digits)) + digits
 
 
-def written(path: Path, entries: Mapping[str, Any]) -> Path:
+def write_database(path: Path, entries: Mapping[str, Any]) -> Path:
     """Write what is known of each IPv4 network to a file and return it."""
     nodes: list[list[int | None]] = [[None, None]]
     data, leaves = b"", {}
@@ -50,7 +52,7 @@ def written(path: Path, entries: Mapping[str, Any]) -> Path:
                 nodes.append([None, None])
             at = following
         leaves[at, int(bits[-1])] = len(data)
-        data += encoded(record)
+        data += encode_value(record)
     count = len(nodes)
     tree = b""
     for index, node in enumerate(nodes):
@@ -69,5 +71,5 @@ def written(path: Path, entries: Mapping[str, Any]) -> Path:
         "build_epoch": 1_700_000_000,
         "description": {"en": "a test's"},
     }
-    path.write_bytes(tree + bytes(16) + data + MARK + encoded(about))
+    path.write_bytes(tree + bytes(16) + data + MARK + encode_value(about))
     return path

@@ -21,7 +21,7 @@ CACHE = """2 libs found in cache `/etc/ld.so.cache'
 """
 
 
-def emulated(folder: Path, *, real: bool = False) -> NvidiaDriver:
+def emulate_driver(folder: Path, *, real: bool = False) -> NvidiaDriver:
     """Return a driver whose files are in `folder`. With `real`, its device files are such, and lead to nothing."""
     driver = NvidiaDriver(folder / "dev", folder / "cards", ("cat", str(folder / "cache")))
     libraries = folder / "libraries"

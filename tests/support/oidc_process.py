@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import httpx
 
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 
 STOP_S = 10
 
@@ -48,9 +48,9 @@ class RunningProvider:
 
 
 @contextmanager
-def running_provider() -> Iterator[RunningProvider]:
+def run_oidc_provider() -> Iterator[RunningProvider]:
     """Run one that asks for a nonce, on a free port."""
-    port = free_port()
+    port = find_free_port()
     command = [sys.executable, "-m", "oidc_provider_mock", "--port", str(port), "--require-nonce", "true"]
     environment = {**os.environ, "NO_COLOR": "1"}
     process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -82,7 +82,7 @@ class OwnEngine:
 
 
 @contextmanager
-def own_engine(folder: Path, *, live_restore: bool = False) -> Iterator[OwnEngine]:
+def run_own_engine(folder: Path, *, live_restore: bool = False) -> Iterator[OwnEngine]:
     """Give a running engine; it, its containers and its files are gone afterwards."""
     require("docker")
     require("root")

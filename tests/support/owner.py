@@ -9,15 +9,15 @@ from contextlib import contextmanager
 
 import httpx
 
-from tests.support.envelopes import client_of
+from tests.support.envelopes import make_rest_client
 from tests.support.site import Site
 
 HIDDEN = re.compile(r'name="csrfmiddlewaretoken" value="([^"]+)"')
 
 
-def node_settings(site: Site, *, location: dict[str, str], allowances: Sequence[str] = ()) -> None:
+def save_node_settings(site: Site, *, location: dict[str, str], allowances: Sequence[str] = ()) -> None:
     """Set the node's location and allowances; AssertionError when the admin does not take them."""
-    with client_of(site, site.token) as api:
+    with make_rest_client(site, site.token) as api:
         node = api.get("/nodes/").json()["items"][0]["id"]
     with log_in_as_admin(site) as browser:
         form = {"location": json.dumps(location), "allowances": json.dumps(list(allowances))}

@@ -8,7 +8,7 @@ from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.store import BundleStore
 
 
-def packed(store: BundleStore, content: str) -> str:
+def store_bundle(store: BundleStore, content: str) -> str:
     """Store a bundle whose only file has this content, and return its digest."""
     packing = BundleBuilder(store, lambda size: None)
     packing.add([pack_inline_files([FileSpec(path="/file", content=content)])])

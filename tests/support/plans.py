@@ -23,7 +23,7 @@ ODD_NAMES = ("web", "WEB", "a..b", "dot.", "x" * 64, "y." * 126, "_srv", "intern
 IDS = ("a", "b", "c", "client:1", "client:2")
 
 
-def contradictory_plan(dice: random.Random, sound: NetworkPlan) -> NetworkPlan:
+def make_contradictory_plan(dice: random.Random, sound: NetworkPlan) -> NetworkPlan:
     """Return a plan that has the segments and the first member of a sound one, and random additions."""
     own = sound.members[0]
     segments = (*sound.segments, Segment(key=dice.choice(("", "odd")), subnet=dice.choice(ODD_SUBNETS)))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from workers.images.base_files import BaseImageLayer, build_host_tools_layer, list_shared_libraries
 
 # Some programs have gigabytes.
@@ -25,13 +25,13 @@ def install(folder: Path, *command: str) -> None:
         pytest.skip(f"{' '.join(command[:3])} cannot get the program: {done.stderr[-600:]}")
 
 
-def script(path: Path, text: str) -> None:
+def write_script(path: Path, text: str) -> None:
     """Write a program."""
     path.write_text(text)
     path.chmod(0o755)
 
 
-def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> BaseImageLayer:
+def make_layer(folders: Sequence[Path], programs: Sequence[str]) -> BaseImageLayer:
     """Return the machine's shell, Python and these programs, with the libraries that they and the folders need."""
     layer = build_host_tools_layer()
     assert layer is not None
@@ -48,12 +48,12 @@ def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> BaseImageLaye
 
 
 @contextmanager
-def image(tag: str, folder: Path, dockerfile: str, *programs: str) -> Iterator[str]:
+def build_image(tag: str, folder: Path, dockerfile: str, *programs: str) -> Iterator[str]:
     """Build an image from a folder, with these programs of the machine. At the end, nothing of it is left."""
-    layer = layer_for([folder], programs)
+    layer = make_layer([folder], programs)
     base = f"{tag}-base"  # other tests build on the same engine meanwhile
     (folder / "Dockerfile").write_text(f"FROM {base}\n{dockerfile}")
-    engine = client()
+    engine = connect_to_engine()
     engine.api.timeout = PATIENCE_S
     try:
         engine.api.import_image_from_data(layer.build_tar(), repository=base)

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 PATIENCE_S = 60.0
 
 
-class Pseudo:
+class TerminalProcess:
     """One program, and everything it has written so far."""
 
     def __init__(

@@ -7,17 +7,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.migrated import tables_give
+from tests.support.migrated import copy_into_home
 
 LIMIT_S = 120
 
 
-def race(module: str, rounds: int, home: Path, **environment: str) -> None:
+def run_race(module: str, rounds: int, home: Path, **environment: str) -> None:
     """Run `python -m module rounds` on a home without rows; AssertionError with its last words when it finds a fault.
 
     A database that `environment` names is one of `postgres_url`.
     """
-    tables_give(home, environment.get("DATABASE_URL", ""))
+    copy_into_home(home, environment.get("DATABASE_URL", ""))
     clean = {name: value for name, value in os.environ.items() if name != "DATABASE_URL"}
     done = subprocess.run(
         [sys.executable, "-m", module, str(rounds)],

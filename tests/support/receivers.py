@@ -19,7 +19,7 @@ HOST = "127.0.0.1"
 
 
 @dataclass(frozen=True)
-class Posted:
+class WebhookRequest:
     """A request, and the status that it got. The names of `headers` are in lower case."""
 
     path: str
@@ -40,12 +40,12 @@ class Posted:
         return Webhook(secret).verify(self.body, self.headers)
 
 
-class Webhooks:
+class WebhookReceiver:
     """Answers with `status` and `headers`. While `slow` is set, it sends its answer a byte at a time, without end."""
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.tls = tls
-        self.got: list[Posted] = []
+        self.got: list[WebhookRequest] = []
         self.status, self.port, self.slow = 204, 0, False
         self.headers: dict[str, str] = {}
         self._server: ThreadingHTTPServer | None = None
@@ -64,7 +64,7 @@ class Webhooks:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
                 headers = {name.lower(): value for name, value in self.headers.items()}
                 status = receiver.status
-                receiver.got.append(Posted(self.path, headers, body, status))
+                receiver.got.append(WebhookRequest(self.path, headers, body, status))
                 if receiver.slow:
                     return receiver._trickle(self.connection)
                 self.send_response(status)
@@ -106,7 +106,7 @@ class Webhooks:
         self.down()
 
 
-class Mails:
+class MailReceiver:
     """An SMTP server without TLS. It keeps each mail, and then answers with `reply`."""
 
     def __init__(self) -> None:

@@ -50,7 +50,7 @@ class Relay:
 
 
 @contextmanager
-def engine_relay() -> Iterator[Relay]:
+def run_engine_relay() -> Iterator[Relay]:
     """Give a relay to the machine's engine."""
     with (
         tempfile.TemporaryDirectory(prefix="dms-relay-") as folder,

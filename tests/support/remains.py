@@ -16,23 +16,23 @@ from workers.executors.base import LABEL
 ENGINES_OWN = ("bridge", "host", "none")
 
 
-def routers(site: BedSite) -> list[str]:
+def list_routers(site: BedSite) -> list[str]:
     """Return the ids of the running routers on a machine."""
     with closing(docker.APIClient(site.docker)) as engine:
         return [one["Id"] for one in engine.containers(filters={"label": f"{LABEL}.executor=router"})]
 
 
-def private_keys(site: BedSite) -> set[str]:
+def read_private_keys(site: BedSite) -> set[str]:
     """Return the WireGuard keys that the routers of a machine use."""
     shown = []
     with closing(docker.DockerClient(site.docker)) as engine:
-        for one in routers(site):
+        for one in list_routers(site):
             with suppress(APIError):  # the node may be replacing it
                 shown.append(engine.containers.get(one).exec_run("wg show all private-key"))
     return {one.output.decode().split()[-1] for one in shown if one.exit_code == 0 and one.output.strip()}
 
 
-def remains(site: BedSite, keys: Collection[str] = ()) -> dict[str, list[str]]:
+def list_leftovers(site: BedSite, keys: Collection[str] = ()) -> dict[str, list[str]]:
     """Return all that a machine with a fresh engine and without a site does not have, by kind."""
     machine = Namespace(site.netns)
     with closing(docker.APIClient(site.docker)) as engine:

@@ -13,18 +13,18 @@ from deployments.models import Allocation
 from workers.runner.job import build_attempt_fields
 
 
-def allocation_started(row: Allocation, *, priv_addr: str, started_at: datetime | None, **more) -> bool:
+def report_started(row: Allocation, *, priv_addr: str, started_at: datetime | None, **more) -> bool:
     report = StartedReport(
         **build_attempt_fields(row), address=priv_addr, at=started_at or timezone.now(), **more
     )
     return store_instance_reports([report])[0].stored
 
 
-def allocation_prepared(row: Allocation) -> None:
+def report_prepared(row: Allocation) -> None:
     store_instance_reports([PreparedReport(**build_attempt_fields(row))])
 
 
-def due(key: str, now: datetime | None = None) -> Allocation | None:
+def get_due_instance(key: str, now: datetime | None = None) -> Allocation | None:
     """Return an instance if its node is to prepare, start or stop it now."""
     row, now = Allocation.objects.get(pk=key), now or timezone.now()
     wishes = [

@@ -14,9 +14,9 @@ from docker.errors import DockerException
 from requests import RequestException
 
 from tests.support.builds import build_debian_image
-from tests.support.guest import kernel_of
+from tests.support.guest import find_kernel
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 
 TAG = "dms-test/rootless:1"
 PACKAGES = (
@@ -54,12 +54,12 @@ rm -rf /var/cache/apt/archives/*.deb /var/lib/apt/lists/* /usr/share/doc
 
 
 @contextmanager
-def rootless_engine() -> Iterator[str]:
+def run_rootless_engine() -> Iterator[str]:
     """Boot the guest, which has no way out, and give the address of its engine."""
     for name in ("root", "docker", "debootstrap"):
         require(name)
     with tempfile.TemporaryDirectory(prefix="dms-rootless-") as name:
-        folder, port, kernel = Path(name), free_port(), kernel_of()
+        folder, port, kernel = Path(name), find_free_port(), find_kernel()
         release = kernel.name.removeprefix("vmlinuz-")
         command = [
             require("qemu"),

@@ -7,14 +7,14 @@ from typing import Any, TypeVar
 
 import pytest
 
-from tests.support.examples import search_seed
+from tests.support.examples import get_search_seed
 
 Case = TypeVar("Case")
 
 
 def choose_cases(cases: Sequence[Case], count: int) -> list[Case]:
     """Return `count` evenly spaced cases, beginning at a position that the seed gives."""
-    return [cases[(search_seed() + step * len(cases) // count) % len(cases)] for step in range(count)]
+    return [cases[(get_search_seed() + step * len(cases) // count) % len(cases)] for step in range(count)]
 
 
 def rotate(cases: Sequence[Any], count: int, *, others: pytest.MarkDecorator) -> list[Any]:

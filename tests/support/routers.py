@@ -40,13 +40,13 @@ IMAGE = "dms.local/base:1"
 WAIT_S = 40
 
 
-def namespace_of(container: Container) -> Namespace:
+def get_namespace(container: Container) -> Namespace:
     """Return the network namespace of a container, for `entered` and `serving`."""
     container.reload()
     return Namespace(f"/proc/{container.attrs['State']['Pid']}/ns/net")
 
 
-def fetched(origin: Namespace, address: object, timeout_s: float = 3) -> str:
+def fetch_word(origin: Namespace, address: object, timeout_s: float = 3) -> str:
     """Return the word of the mock server at an address; "" without an answer."""
     with (
         origin.entered(),
@@ -58,7 +58,7 @@ def fetched(origin: Namespace, address: object, timeout_s: float = 3) -> str:
     return ""
 
 
-def echoed(origin: Namespace, address: object, size: int = 100, timeout_s: float = 3) -> bool:
+def is_echoed(origin: Namespace, address: object, size: int = 100, timeout_s: float = 3) -> bool:
     """Say whether the mock server at an address sends one datagram back."""
     data = os.urandom(size)
     with origin.entered(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as link, suppress(OSError):
@@ -68,13 +68,13 @@ def echoed(origin: Namespace, address: object, size: int = 100, timeout_s: float
     return False
 
 
-def reached(origin: Namespace, targets: Mapping[str, object]) -> set[str]:
+def list_reachable(origin: Namespace, targets: Mapping[str, object]) -> set[str]:
     """Return the names of the targets that answer by TCP or UDP. All are asked at once."""
     with ThreadPoolExecutor(2 * len(targets)) as pool:
         asked = [
             (name, pool.submit(ask, origin, address, timeout_s=1.5))
             for name, address in targets.items()
-            for ask in (fetched, echoed)
+            for ask in (fetch_word, is_echoed)
         ]
         return {name for name, answer in asked if answer.result()}
 
@@ -167,7 +167,7 @@ class Mesh:
             if key != keys[0]:
                 api.connect_container_to_network(container.id, side.bridges[key], ipv4_address=str(address))
         container.start()
-        inside = namespace_of(container)
+        inside = get_namespace(container)
         return Guest(
             container, inside, addresses[0], self._stack.enter_context(inside.serving(name)).arrivals
         )
@@ -262,7 +262,9 @@ class Mesh:
 
 
 @contextmanager
-def mesh(machines: Sequence[Machine], home: Path, subnets: dict[str, str] | None = None) -> Iterator[Mesh]:
+def create_mesh(
+    machines: Sequence[Machine], home: Path, subnets: dict[str, str] | None = None
+) -> Iterator[Mesh]:
     """Give bridges on the machines, and remove them with all containers at the end."""
     for program in ("nft", "wg", "wireguard_go", "dnsmasq"):
         require(program)

@@ -38,19 +38,19 @@ def _once(node_id, chosen: Callable[[Assignment], bool]) -> InlineRunner:
     return InlineRunner(node_id, first)
 
 
-def allocation_start(key: str) -> None:
+def start_allocation(key: str) -> None:
     """Prepare or start an instance, and collect it if it has ended by then."""
     _once(Allocation.objects.get(pk=key).node_id, lambda one: one.key == key).sync()
 
 
-def allocation_stop(key: str) -> None:
+def stop_allocation(key: str) -> None:
     _once(
         Allocation.objects.get(pk=key).node_id,
         lambda one: one.key == key and one.wish in (DesiredAction.STOP, DesiredAction.DRAIN),
     ).sync()
 
 
-def collect(execution_id: str) -> None:
+def collect_execution(execution_id: str) -> None:
     """Tell the node of the end of an execution, which it then looks at."""
     for node_id in Allocation.objects.filter(execution_id=execution_id).values_list("node", flat=True):
         told = [execution_id]
@@ -61,11 +61,11 @@ def collect(execution_id: str) -> None:
         runner.sync()
 
 
-def take_up(node: Node, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
+def resume_work(node: Node, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
     reconciliation.resume_pending_work(node, _once(node.pk, chosen))
 
 
-def compare(node: Node) -> None:
+def reconcile_executions(node: Node) -> None:
     """Compare rows and executions, and collect those that have ended."""
     runner = InlineRunner(node.pk)
     runner.chosen = lambda one: one.running and one.execution_id in runner._ended

@@ -14,7 +14,7 @@ _EMBEDDED = re.compile(r"^\s+(?:\w+\.)+(\w+)$")
 _METHOD = re.compile(r"^\s+(\w+)\(")
 
 
-def symbols(text: str) -> list[str]:
+def list_symbols(text: str) -> list[str]:
     """Return every symbol once, in order; members as `Type.member`."""
     found: dict[str, None] = {}
     inside = ""
@@ -37,6 +37,6 @@ def symbols(text: str) -> list[str]:
     return list(found)
 
 
-def read(folder: Path) -> list[str]:
+def read_symbols(folder: Path) -> list[str]:
     """Return the symbols of every text of the folder."""
-    return [symbol for path in sorted(folder.glob("*.txt")) for symbol in symbols(path.read_text())]
+    return [symbol for path in sorted(folder.glob("*.txt")) for symbol in list_symbols(path.read_text())]

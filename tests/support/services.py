@@ -46,7 +46,7 @@ def wait_for(
         time.sleep(max(every_s, min(9 * (now - began), 1.0)))
 
 
-def free_port(kind: int = socket.SOCK_STREAM) -> int:
+def find_free_port(kind: int = socket.SOCK_STREAM) -> int:
     """Return a port that is free on the host now.
 
     It is below those that the system gives to connections: somebody's would have it by the time it is used.
@@ -59,7 +59,7 @@ def free_port(kind: int = socket.SOCK_STREAM) -> int:
 
 
 @contextmanager
-def redis_server(folder: Path) -> Iterator[str]:
+def run_redis(folder: Path) -> Iterator[str]:
     """Run a Redis on `folder`/redis.sock and give its URL (unix://...)."""
     program = require("redis")
     path = folder / "redis.sock"
@@ -73,7 +73,7 @@ def redis_server(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def postgres_cluster(database: str = "dms", *, port: int = 0, autovacuum: bool = False) -> Iterator[str]:
+def run_postgres(database: str = "dms", *, port: int = 0, autovacuum: bool = False) -> Iterator[str]:
     """Run a PostgreSQL cluster; give the URL of an empty database in it.
 
     It is reached by a unix socket only; with `port` on the loopback, too, with a password, and the URL says that.
@@ -115,7 +115,7 @@ def postgres_cluster(database: str = "dms", *, port: int = 0, autovacuum: bool =
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def postgres_database(url: str, name: str, template: str = "template1") -> str:
+def create_postgres_database(url: str, name: str, template: str = "template1") -> str:
     """Make a database beside the one of `url`, empty or a copy of another; return its URL."""
     words = sql.SQL("CREATE DATABASE {} TEMPLATE {}").format(sql.Identifier(name), sql.Identifier(template))
     with psycopg.connect(url, autocommit=True) as connection:

@@ -9,7 +9,7 @@ from pathlib import Path
 from docker import DockerClient
 
 from tests.support import postgres_image, shop
-from tests.support.web_service import web_layer
+from tests.support.web_service import make_web_layer
 from workers.images.base_files import list_shared_libraries
 
 PACKAGES = (
@@ -31,7 +31,7 @@ POSTGRES = (
 )
 
 
-def give(engine: DockerClient) -> None:
+def build_shop_images(engine: DockerClient) -> None:
     """Make both images on an engine."""
     engine.api.import_image_from_data(_application(), *BASE.split(":"))
     postgres_image.build(engine, DATABASE)
@@ -39,7 +39,7 @@ def give(engine: DockerClient) -> None:
 
 @cache
 def _application() -> bytes:
-    layer = web_layer(shop.__file__)
+    layer = make_web_layer(shop.__file__)
     for name in PACKAGES:
         files = {one: Path(str(one.locate())) for one in importlib.metadata.files(name) or ()}
         kept = {one: path for one, path in files.items() if one.parts[0] != ".." and one.suffix != ".pyc"}

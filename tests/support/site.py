@@ -21,7 +21,7 @@ from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from tests.support import forked
 from tests.support.endpoint_guard import GUARD
-from tests.support.migrated import tables_give
+from tests.support.migrated import copy_into_home
 
 ROOT = Path(__file__).resolve().parents[2]
 UP_TIMEOUT_S = 300
@@ -118,7 +118,7 @@ def running_site(
     wanted = start if migrated is None else migrated
     try:
         if wanted and "DATABASE_URL" not in site.environment:
-            tables_give(site.home)
+            copy_into_home(site.home)
         if start:
             site.first_output = site.up().stdout
         yield site

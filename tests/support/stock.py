@@ -22,7 +22,7 @@ from tests.support.site import Site
 PASSWORD = "a long and unusual one"
 
 
-class StockSite(Site):
+class PlainDjangoSite(Site):
     """The site as `./dms` finds it."""
 
     @property
@@ -32,7 +32,7 @@ class StockSite(Site):
 
 
 @dataclass
-class Stock:
+class DjangoCommands:
     """The commands of one home. `python` and `checkout` may be those of another installation."""
 
     home: Path
@@ -70,9 +70,9 @@ class Stock:
         return self.manage("createsuperuser", "--noinput", "--username", name, "--email", "", code=code)
 
     @property
-    def site(self) -> StockSite:
+    def site(self) -> PlainDjangoSite:
         """The site, for `./dms` and for a browser."""
-        return StockSite(self.home, self.settings)
+        return PlainDjangoSite(self.home, self.settings)
 
     def start(self, line: str) -> subprocess.Popen[bytes]:
         """Start a command as a terminal of its own would."""
@@ -115,7 +115,7 @@ def interrupt(process: subprocess.Popen[bytes]) -> int:
 
 
 @contextmanager
-def ending(stock: Stock) -> Iterator[Stock]:
+def stop_afterwards(stock: DjangoCommands) -> Iterator[DjangoCommands]:
     """End all that was started, and show its output to the report of a failed test."""
     try:
         yield stock

@@ -5,7 +5,7 @@
         testbed.cli("partition", "site1|site2,site3")
 
 The fixture `testbed` has three sites with an engine each and serves a whole session, in one xdist worker (group
-`testbed`); every test finds all links whole and quick, and all sites up. `made` gives one of a test's own.
+`testbed`); every test finds all links whole and quick, and all sites up. `create_testbed` gives one of a test's own.
 
 `made("--homes", "nat,symmetric")` gives sites with default settings that are not pooled, and have no way out.
 """
@@ -193,7 +193,7 @@ def _knows_release(site: BedSite, other: BedSite) -> bool:
 
 
 @contextmanager
-def made(*args: str) -> Iterator[Bed]:
+def create_testbed(*args: str) -> Iterator[Bed]:
     """Give a test-bed that is gone afterwards; without arguments it is not brought up yet."""
     require("testbed")
     folder = Path(tempfile.mkdtemp(prefix="dms-bed-"))
@@ -209,7 +209,7 @@ def made(*args: str) -> Iterator[Bed]:
         assert done.returncode == 0, done.stderr
 
 
-class Shared:
+class SharedTestbed:
     """Three sites that know each other, each with an engine, for all tests of a process that want them.
 
     They end with the last such test (`tests.conftest`): what runs in them takes processor time from all others.
@@ -222,7 +222,7 @@ class Shared:
     def get(self) -> Bed:
         """Return the test-bed, brought up when there is none."""
         if self._bed is None:
-            self._bed = self._stack.enter_context(made("--nodes", "3"))
+            self._bed = self._stack.enter_context(create_testbed("--nodes", "3"))
         return self._bed
 
     def end(self) -> None:
@@ -231,7 +231,7 @@ class Shared:
         self._stack.close()
 
 
-SHARED = Shared()
+SHARED = SharedTestbed()
 
 
 @pytest.fixture

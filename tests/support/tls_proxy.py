@@ -89,7 +89,7 @@ async def _pump(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> N
 
 
 @contextlib.contextmanager
-def tls_proxy(folder: Path, age: timedelta = NEW) -> Iterator[TlsProxy]:
+def run_tls_proxy(folder: Path, age: timedelta = NEW) -> Iterator[TlsProxy]:
     """Run a proxy in a thread."""
     proxy = TlsProxy(folder, age)
     started, loop, stop = threading.Event(), asyncio.new_event_loop(), asyncio.Event()

@@ -12,7 +12,7 @@ from pathlib import Path
 MIB = 1 << 20
 
 
-def filled(root: Path) -> None:
+def fill_folder(root: Path) -> None:
     """Put files of several owners, links, odd names and a sparse file into a folder."""
     (root / "empty").mkdir(parents=True)
     (root / "db").mkdir()
@@ -38,7 +38,7 @@ def filled(root: Path) -> None:
     os.utime(root / "outside", ns=(0, 10**18), follow_symlinks=False)
 
 
-def described(root: Path) -> dict[str, tuple[object, ...]]:
+def describe_folder(root: Path) -> dict[str, tuple[object, ...]]:
     """Return the type, mode, owner, time and content of each name in a folder, and which names are one file."""
     paths = [root]
     for folder, folders, files in os.walk(root):
@@ -63,7 +63,7 @@ def _content(path: Path) -> tuple[int, str]:
         return file.tell(), digest.hexdigest()
 
 
-def files_holding(text: str, *roots: Path) -> list[Path]:
+def find_files_containing(text: str, *roots: Path) -> list[Path]:
     """The files below the roots that hold the text. A running site removes files while they are read."""
     found = []
     for path in (path for root in roots for path in root.rglob("*")):

@@ -59,7 +59,7 @@ def _serve(client: socket.socket, real: Path, faults: Faults) -> None:
 
 
 @contextmanager
-def proxy_at(path: Path, faults: Faults) -> Iterator[Path]:
+def run_unreliable_proxy(path: Path, faults: Faults) -> Iterator[Path]:
     """Take the place of the engine's socket for new connections, and give the place to which that has moved."""
     real = path.rename(path.with_suffix(".real"))
 

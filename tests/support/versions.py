@@ -72,7 +72,7 @@ http {
 PROXY = ("nginx", "-e", "stderr", "-c", "/etc/nginx.conf")
 
 
-def image(client: DockerClient) -> str:
+def ensure_image(client: DockerClient) -> str:
     """Make sure that the engine has the image; return its name."""
     nginx, layer = Path(require("nginx")).resolve(), build_host_tools_layer()
     assert layer is not None

@@ -23,7 +23,7 @@ PORT = 8000
 PIECE = bytes(range(256)) * 1024
 
 
-def web_layer(application: str | Path = __file__) -> BaseImageLayer:
+def make_web_layer(application: str | Path = __file__) -> BaseImageLayer:
     """Return the files of the image: this machine's Python, uvicorn, and `application` as the module `service`."""
     from workers.images.base_files import build_host_tools_layer
 
@@ -41,12 +41,12 @@ def web_layer(application: str | Path = __file__) -> BaseImageLayer:
 
 
 @contextmanager
-def web_image(application: str | Path = __file__, *, tag: str = "dms-test/web:1") -> Iterator[str]:
+def build_web_image(application: str | Path = __file__, *, tag: str = "dms-test/web:1") -> Iterator[str]:
     """Give an image whose command serves `app` of the module `application` on port 8000."""
-    from tests.support.engine import client
+    from tests.support.engine import connect_to_engine
 
-    layer = web_layer(application)
-    engine = client()
+    layer = make_web_layer(application)
+    engine = connect_to_engine()
     repository, _, version = tag.rpartition(":")
     command = ["python3", "-m", "uvicorn", "service:app", "--host", "0.0.0.0", "--port", str(PORT)]
     changes = ["ENV PYTHONPATH=/opt/lib", f"EXPOSE {PORT}", f"CMD {json.dumps(command)}"]

@@ -15,7 +15,7 @@ from tests.support.builds import build_once
 from tests.support.require import ROOT, require
 
 
-def wheel_build(folder: Path) -> Path:
+def build_wheel(folder: Path) -> Path:
     """Copy the wheel into `folder` and return the copy. A run builds it once, with the packages of the tests."""
     require("assets")
     (wheel,) = build_once("wheel", _build_wheel).glob("*.whl")
@@ -29,7 +29,7 @@ def _build_wheel(folder: Path) -> None:
     assert done.returncode == 0, done.stderr[-3000:]
 
 
-def locked_versions(*locks: str) -> dict[str, str]:
+def read_locked_versions(*locks: str) -> dict[str, str]:
     """Return the version of each package that these lock files name for this machine."""
     lines = [line for lock in locks for line in (ROOT / lock).read_text().splitlines() if line[:1].isalnum()]
     wanted = [Requirement(line.removesuffix(" \\")) for line in lines]
@@ -40,6 +40,6 @@ def locked_versions(*locks: str) -> dict[str, str]:
     }
 
 
-def listed_versions(listing: str) -> dict[str, str]:
+def parse_pip_list(listing: str) -> dict[str, str]:
     """Return the versions in the output of `pip list --format json`."""
     return {canonicalize_name(one["name"]): one["version"] for one in json.loads(listing)}

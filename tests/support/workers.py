@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.support.services import free_port, postgres_cluster, wait_for
+from tests.support.services import find_free_port, run_postgres, wait_for
 from tests.support.site import Site
 
 
@@ -60,11 +60,11 @@ class Machines:
 
 
 @contextmanager
-def machines(settings: Mapping[str, str] | None = None) -> Iterator[Machines]:
+def run_machines(settings: Mapping[str, str] | None = None) -> Iterator[Machines]:
     """Run the host; everything is stopped and removed at the end. `settings` apply to all machines."""
     folder = Path(tempfile.mkdtemp(prefix="dms-machines-"))
-    with postgres_cluster(port=free_port()) as url:
-        broker = f"127.0.0.1:{free_port()}"
+    with run_postgres(port=find_free_port()) as url:
+        broker = f"127.0.0.1:{find_free_port()}"
         shared = dict(settings or {})
         host = Site(folder / "host", shared | {"DATABASE_URL": url, "DMS_BROKER_LISTEN": broker})
         found = Machines(host, url, folder, settings=shared)

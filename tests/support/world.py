@@ -44,10 +44,10 @@ __all__ = [
     "INTERNET",
     "INTERNET_NAME",
     "Machine",
-    "World",
-    "name_server",
-    "world",
-    "world_of_homes",
+    "MachineNetwork",
+    "run_name_server",
+    "create_machines",
+    "create_home_machines",
 ]
 
 INTERNET_NAME = "web.example"
@@ -106,7 +106,7 @@ class Machine:
 
 
 @dataclass
-class World:
+class MachineNetwork:
     """The machines, and the hub between them."""
 
     plan: BedLayout
@@ -144,7 +144,7 @@ class World:
 
 
 @contextmanager
-def name_server(site: MachineLayout) -> Iterator[None]:
+def run_name_server(site: MachineLayout) -> Iterator[None]:
     """Run the name server of a machine's local network."""
     require("dnsmasq")
     options = ("--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--pid-file=")
@@ -154,18 +154,18 @@ def name_server(site: MachineLayout) -> Iterator[None]:
 
 
 @contextmanager
-def world(*nats: str, engines: bool = True) -> Iterator[World]:
+def create_machines(*nats: str, engines: bool = True) -> Iterator[MachineNetwork]:
     """Give a machine for each argument: "" has a public address, "cone" and "symmetric" are behind such a NAT."""
     require("testbed")
     folder = Path(tempfile.mkdtemp(prefix="dms-world-"))
     kinds = {f"site{number}": nat for number, nat in enumerate(nats, 1) if nat}
     plan = BedLayout(folder, len(nats), PUBLIC_NETWORK, nats=kinds, lans=True)
-    made = World(plan, [Machine(one) for one in plan.machines])
+    made = MachineNetwork(plan, [Machine(one) for one in plan.machines])
     with ExitStack() as stack:
         stack.callback(_remove, made)
         network.create_isolated(plan)
         for one in plan.machines:
-            stack.enter_context(name_server(one))
+            stack.enter_context(run_name_server(one))
         if engines:
             with ThreadPoolExecutor() as pool:
                 list(pool.map(engine.start, plan.machines))
@@ -173,12 +173,12 @@ def world(*nats: str, engines: bool = True) -> Iterator[World]:
 
 
 @contextmanager
-def world_of_homes(*kinds: str) -> Iterator[World]:
+def create_home_machines(*kinds: str) -> Iterator[MachineNetwork]:
     """Give a machine without an engine for each `HomeKind`. An iroh endpoint may be bound on these machines."""
     require("testbed")
     folder = Path(tempfile.mkdtemp(prefix="dms-world-"))
     plan = BedLayout(folder, len(kinds), PUBLIC_NETWORK, homes=parse_homes(",".join(kinds)))
-    made = World(plan, [Machine(layout) for layout in plan.machines])
+    made = MachineNetwork(plan, [Machine(layout) for layout in plan.machines])
     try:
         network.create_isolated(plan)
         start_stand_ins(plan)
@@ -187,7 +187,7 @@ def world_of_homes(*kinds: str) -> Iterator[World]:
         _remove(made)
 
 
-def _remove(made: World) -> None:
+def _remove(made: MachineNetwork) -> None:
     plan = made.plan
     for machine in made.machines:
         if "client" in vars(machine):

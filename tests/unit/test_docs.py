@@ -18,7 +18,7 @@ from dmsweb.cli.common.command_line import PassthroughCommand
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
 from tests.support.apps.science import PYTORCH
-from tests.support.guide import guide_pages, steps_of
+from tests.support.guide import list_guide_pages, parse_steps
 from tests.support.require import ROOT
 from tests.support.spelling import list_misspelled_commands
 
@@ -110,8 +110,8 @@ def test_the_glossary_has_twenty_words() -> None:
 
 
 def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
-    assert len([step for page in guide_pages() for step in steps_of(page)]) > 40
-    for page in (ROOT / "README.md", *guide_pages()):
+    assert len([step for page in list_guide_pages() for step in parse_steps(page)]) > 40
+    for page in (ROOT / "README.md", *list_guide_pages()):
         verbs = {line.split()[0] for line in COMMAND.findall(page.read_text(encoding="utf-8")) if line}
         assert verbs.isdisjoint({*ALIASES, "get"}), page.name
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.guide import Command, SavedFile, clean_output, list_stale_lines, steps_of, write_outputs
+from tests.support.guide import Command, SavedFile, clean_output, list_stale_lines, parse_steps, write_outputs
 
 PAGE = """\
 ```yaml
@@ -43,7 +43,7 @@ def test_recording_replaces_only_the_output_blocks(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(PAGE)
     write_outputs(page, [TABLE, "new\n"])
-    assert list(steps_of(page)) == [
+    assert list(parse_steps(page)) == [
         SavedFile("a.yaml", "# a.yaml\n"),
         Command("first"),
         Command("second --wait", TABLE),

@@ -11,7 +11,7 @@ import pytest
 from node.actors.registry import REGISTRY
 from tests.support.require import ROOT
 
-ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
+SOURCE_PACKAGES = ("workers", "deployments", "node", "capabilities", "dmsweb")
 PAGE = (ROOT / "docs/development/architecture.md").read_text(encoding="utf-8")
 GUIDE = (ROOT / "docs/development/contributing.md").read_text(encoding="utf-8")
 # | `/dms/deployment`, `/dms/ensemble` | `deployments/remote` |
@@ -19,7 +19,7 @@ ROW = re.compile(r"^\| ((?:`/[^`]+`(?:, )?)+) \| `([^`]+)` \|$", re.MULTILINE)
 FOLDERS = {path: folder for paths, folder in ROW.findall(GUIDE) for path in re.findall(r"`([^`]+)`", paths)}
 
 
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", SOURCE_PACKAGES)
 def test_architecture_page_names_every_topic(room):
     section = PAGE.partition(f"### `{room}`")[2].partition("\n#")[0]
     topics = {one.parent.name for one in (ROOT / room).glob("*/__init__.py")} - {
@@ -43,7 +43,7 @@ def test_each_behavior_is_defined_in_the_package_for_its_path():
     assert astray == []
 
 
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", SOURCE_PACKAGES)
 def test_unit_test_folders_mirror_source_folders(room):
     tests = ROOT / "tests" / "unit" / room
     folders = {one.parent.relative_to(tests) for one in tests.rglob("test_*.py")}
@@ -51,7 +51,7 @@ def test_unit_test_folders_mirror_source_folders(room):
 
 
 def test_deployments_package_has_no_import_cycle():
-    graph = grimp.build_graph(*ROOMS, exclude_type_checking_imports=True, cache_dir=None)
+    graph = grimp.build_graph(*SOURCE_PACKAGES, exclude_type_checking_imports=True, cache_dir=None)
     imported = {
         module: {
             other

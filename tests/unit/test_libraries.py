@@ -13,7 +13,7 @@ import pytest
 
 from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import PACKAGES
-from tests.support.wheel import locked_versions
+from tests.support.wheel import read_locked_versions
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ def test_only_the_listed_files_use_private_names_of_a_base_class() -> None:
 
 def test_the_lock_files_agree_on_every_version():
     paths = [ROOT / "requirements.txt", *ROOT.glob("requirements/*.txt")]
-    locks = [locked_versions(str(path.relative_to(ROOT))) for path in paths]
+    locks = [read_locked_versions(str(path.relative_to(ROOT))) for path in paths]
     pins = {pin for lock in locks for pin in lock.items()}
     assert len(locks) > 2
     assert sorted(name for name, _ in pins) == sorted({name for name, _ in pins})

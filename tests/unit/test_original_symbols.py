@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.require import ROOT, require
-from tests.support.seed import read
+from tests.support.seed import read_symbols
 
 
 def rows() -> dict[str, tuple[str, str, str]]:
@@ -26,7 +26,7 @@ def rows() -> dict[str, tuple[str, str, str]]:
 def test_every_original_symbol_has_a_csv_row() -> None:
     require("shared")
     shared = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared")
-    symbols = read(shared / "seed")
+    symbols = read_symbols(shared / "seed")
     assert len(symbols) > 200
     assert [symbol for symbol in symbols if symbol not in rows()] == []
 

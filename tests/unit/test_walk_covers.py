@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.actors.registry import REGISTRY
-from tests.e2e.walk.test_walk import STEPS
+from tests.e2e.walk.steps import STEPS
 
 # The paths begin below /dms.
 LEFT_OUT = {

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, visitor
-from tests.e2e.conftest import QUICK
-from tests.e2e.working import leave_nothing
-from tests.support.engine import client
+from tests.e2e.browser import Visitor, open_window
+from tests.e2e.conftest import QUICK_TIMERS
+from tests.e2e.working import remove_all_work
+from tests.support.engine import connect_to_engine
 from tests.support.require import require
-from tests.support.services import free_port, wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 from workers.images.base_files import build_host_tools_layer
 
@@ -29,7 +29,7 @@ START = b"#!/bin/sh\ncd /tmp\necho '<h1>A notebook</h1>' | tee api >index.html\n
 @pytest.fixture
 def image() -> Iterator[str]:
     require("docker")
-    layer, engine = build_host_tools_layer(), client()
+    layer, engine = build_host_tools_layer(), connect_to_engine()
     assert layer is not None
     layer.add("bin/start-notebook.py", START, 0o755)
     engine.api.import_image_from_data(layer.build_tar(), repository=IMAGE, tag="1")
@@ -57,7 +57,7 @@ def set_up(admin: Visitor) -> None:
     for label, amount in (("CPU", "1"), ("Memory", "1"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
     assert admin.violations() == []
-    address_tested(page, f"http://127.0.0.1:{free_port()}", "cannot reach")
+    address_tested(page, f"http://127.0.0.1:{find_free_port()}", "cannot reach")
     address_tested(page, site.url, "This site answers")
     expect(page).to_have_title(re.compile("physics-lab"))
     expect(page.get_by_role("heading", name="physics-lab is ready")).to_be_in_viewport()
@@ -92,7 +92,11 @@ def notebook_started(page: Page, link: str, image: str) -> None:
 def test_an_administrator_gets_from_the_first_login_to_a_colleagues_notebook(
     browser: Browser, image: str
 ) -> None:
-    with running_site(QUICK) as site, visitor(browser, site) as admin, visitor(browser, site) as colleague:
+    with (
+        running_site(QUICK_TIMERS) as site,
+        open_window(browser, site) as admin,
+        open_window(browser, site) as colleague,
+    ):
         wait_for(
             lambda: site.read("/nodes/")["items"][0]["last_seen_at"], what="the first look at the machine"
         )
@@ -108,4 +112,4 @@ def test_an_administrator_gets_from_the_first_login_to_a_colleagues_notebook(
             expect(home.locator("#first-run")).to_have_count(0)
             assert admin.complaints == []
         finally:
-            leave_nothing(site)
+            remove_all_work(site)

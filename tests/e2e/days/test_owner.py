@@ -10,19 +10,19 @@ from contextlib import ExitStack
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
-from tests.e2e.working import deploy, ensemble, reached, shut_down
-from tests.support.engine import client
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
+from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.engine import connect_to_engine
 from tests.support.site import Site, running_site
 
 pytestmark = pytest.mark.timeout(400)
-SERVICE = ensemble("trap exit TERM; sleep 600 & wait") | {"metadata": {"name": "spectra"}}
+SERVICE = make_ensemble("trap exit TERM; sleep 600 & wait") | {"metadata": {"name": "spectra"}}
 
 
 @pytest.fixture
 def sites() -> Iterator[tuple[Site, Site]]:
     """A lab without a machine to offer, and the site of the owner."""
-    client().close()
+    connect_to_engine().close()
     with ExitStack() as stack:
         lab, home = (stack.enter_context(running_site(start=False, migrated=True)) for _ in range(2))
         with ThreadPoolExecutor(2) as pool:
@@ -50,12 +50,12 @@ def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
     submit(page)
 
     inviting = admin.open("/peers/")
-    unfold(inviting, "Invite a site")
+    unfold_form(inviting, "Invite a site")
     inviting.get_by_role("radio", name="Off").check()  # this test has no namespace for an endpoint
     inviting.get_by_role("button", name="Create a link").click()
     link = inviting.locator("#invitation-link").inner_text()
     owner.open("/lending/").get_by_role("link", name="Invite or join a site").click()
-    unfold(page, "Join a site")
+    unfold_form(page, "Join a site")
     page.get_by_label("Invitation link").fill(link)
     page.get_by_role("button", name="Show the invitation").click()
     page.get_by_role("button", name="Join", exact=True).click()
@@ -64,7 +64,7 @@ def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
 
 def test_owner_pools_a_machine_sees_its_work_and_pauses_lending(sites: tuple[Site, Site]) -> None:
     lab, home = sites
-    with chromium() as browser, visitor(browser, home) as owner, visitor(browser, lab) as admin:
+    with run_chromium() as browser, open_window(browser, home) as owner, open_window(browser, lab) as admin:
         log_in(owner)
         log_in(admin)
         offer_and_pool(owner, admin)
@@ -93,10 +93,10 @@ def test_owner_pools_a_machine_sees_its_work_and_pauses_lending(sites: tuple[Sit
         expect(row).to_contain_text("Running")
         clean(owner)
 
-        refused = reached(lab, deploy(lab, SERVICE, Name="second"), "Failed")
+        refused = wait_for_status(lab, deploy(lab, SERVICE, Name="second"), "Failed")
         assert "lending" in {one["check"] for one in refused["Reasons"]}
         own = deploy(home, SERVICE, Name="own")
-        reached(home, own, "Running")
+        wait_for_status(home, own, "Running")
         shut_down(home, own)
 
         row.get_by_role("button", name="Stop").click()

@@ -8,8 +8,8 @@ import re
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import ensemble, reached
-from tests.support.envelopes import client_of
+from tests.e2e.working import make_ensemble, wait_for_status
+from tests.support.envelopes import make_rest_client
 from tests.support.require import require
 
 CAPABILITY = "/dms/backup/status"
@@ -69,11 +69,11 @@ def test_administrator_finds_who_holds_a_port_and_revokes_a_token(window: Visito
     require("docker")
     site = window.site
     site.cli("user", "add", "port-holder")
-    with client_of(site, site.json("user", "token", "port-holder")["token"]) as holder:
-        wiki = ensemble("echo listening; sleep 600", ports=[{"public": 0, "private": 8080}])
+    with make_rest_client(site, site.json("user", "token", "port-holder")["token"]) as holder:
+        wiki = make_ensemble("echo listening; sleep 600", ports=[{"public": 0, "private": 8080}])
         wiki["metadata"] = {"name": "wiki"}
         submitted = holder.post("/dms/node/deployment/new", json={"Ensemble": json.dumps(wiki)})
-        reached(site, submitted.json()["EnsembleID"], "Running")
+        wait_for_status(site, submitted.json()["EnsembleID"], "Running")
         (reservation,) = holder.get("/ports/").json()["items"]
         find_port_holder(window, reservation["port"])
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, open_tab, visitor
+from tests.e2e.browser import Visitor, open_tab, open_window
 from tests.support.require import require
 from tests.support.site import Site
 
@@ -22,7 +22,7 @@ SERVICE = "sh -c 'trap exit TERM; echo says $GREETING; sleep 600 & wait'"
 @pytest.fixture(scope="module")
 def student(site: Site, browser: Browser) -> Iterator[Visitor]:
     require("docker")
-    with visitor(browser, site) as window:
+    with open_window(browser, site) as window:
         page = window.page
         page.goto(site.json("user", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name", exact=True).fill("student")

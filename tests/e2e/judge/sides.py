@@ -17,8 +17,8 @@ from docker import APIClient
 
 from deployments.rules.states import ALLOCATION_TERMINAL
 from tests.e2e.judge.facts import Facts, facts
-from tests.e2e.test_examples import allocations, log_of
-from tests.support.engine import client, is_podman
+from tests.e2e.test_examples import get_allocations, read_log
+from tests.support.engine import connect_to_engine, is_podman
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -78,8 +78,8 @@ def on_site(engine: APIClient, site: Site, services: list[str]) -> Seen:
     def look() -> dict[str, tuple[bool, str]]:
         shown = site.json("show", answer["id"])
         return {
-            called.get(name, name): (row["status"] in ALLOCATION_TERMINAL, log_of(site, shown, name))
-            for name, row in allocations(shown).items()
+            called.get(name, name): (row["status"] in ALLOCATION_TERMINAL, read_log(site, shown, name))
+            for name, row in get_allocations(shown).items()
         }
 
     try:
@@ -100,7 +100,7 @@ def _health_timer(project: str) -> Iterator[None]:
     over = Event()
 
     def tick() -> None:
-        with client().api as engine:
+        with connect_to_engine().api as engine:
             while not over.wait(1):
                 for row in engine.containers(filters={"label": f"com.docker.compose.project={project}"}):
                     # A container without a check answers 409.

@@ -16,7 +16,7 @@ import httpx
 from tests.e2e.walk.model import ROLES, TEAM
 from tests.support import forked
 from tests.support.require import require
-from tests.support.testbed import Bed, made
+from tests.support.testbed import Bed, create_testbed
 
 ADMIN = "admin"
 COMMAND_MAX_S = 300
@@ -102,5 +102,8 @@ def two_sites(folder: Path) -> Iterator[Sites]:
     require("restic")
     # A kept connection would not outlive a restart of the site.
     limits = httpx.Limits(max_keepalive_connections=0)
-    with made("--nodes", "2") as bed, httpx.Client(trust_env=False, timeout=60, limits=limits) as http:
+    with (
+        create_testbed("--nodes", "2") as bed,
+        httpx.Client(trust_env=False, timeout=60, limits=limits) as http,
+    ):
         yield Sites(bed, folder, http)

@@ -16,15 +16,15 @@ from tests.e2e.walk.model import OWN, PROVIDER
 from tests.e2e.walk.sites import two_sites
 from tests.e2e.walk.steps import STEPS, Step, bring_up, new_version
 from tests.e2e.walk.walker import Walker
-from tests.support.examples import is_soak, search_length, search_seed
+from tests.support.examples import get_search_length, get_search_seed, is_soak
 
 CHOSEN = os.environ.get("DMS_WALK")
 if CHOSEN:
     WALKS = [tuple(map(int, CHOSEN.split(":")))]
 elif is_soak():
-    WALKS = [(search_seed() + number, 100) for number in range(1, 6)]
+    WALKS = [(get_search_seed() + number, 100) for number in range(1, 6)]
 else:
-    WALKS = [(search_seed() + 1, search_length(500))]
+    WALKS = [(get_search_seed() + 1, get_search_length(500))]
 # Most steps are of one person, because faults need several verbs on one thing.
 SHARES = (6, 1, 2)
 

@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 from tests.e2e.week.interruptions import CHECKPOINT_BYTES, INTERRUPTIONS, MOMENTS, Interruption, Job, Moment
-from tests.support.examples import search_length, search_seed
+from tests.support.examples import get_search_length, get_search_seed
 from tests.support.homes import pool_homes
 
 SHORT_TIMERS = {
@@ -78,5 +78,5 @@ def test_job_survives_three_interruptions(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(3_600)
 def test_job_survives_many_interruptions(tmp_path: Path) -> None:
-    chosen = os.environ.get("DMS_INTERRUPTIONS") or f"{search_seed() + 1}:{search_length(100)}"
+    chosen = os.environ.get("DMS_INTERRUPTIONS") or f"{get_search_seed() + 1}:{get_search_length(100)}"
     interrupt_job(tmp_path, *map(int, chosen.split(":")))

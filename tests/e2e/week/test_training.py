@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.apps.image import compiled
+from tests.support.apps.image import make_compile_line
 from tests.support.apps.installed import TORCH, PyPI
 from tests.support.apps.science import PYTORCH, UNUSED_OF_TORCH
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
 from tests.support.homes import TIMEOUT_S, Attempt, Computer, Homes, open_terminal, pool_homes
@@ -46,7 +46,7 @@ IMAGE = replace(
     PYTORCH,
     contents=(PACKAGES,),
     files={"/opt/packages/sitecustomize.py": SLOW_STEPS},
-    layout=f"{compiled('lightning', 'torch._dynamo')}\n{PYTORCH.layout}",
+    layout=f"{make_compile_line('lightning', 'torch._dynamo')}\n{PYTORCH.layout}",
 )
 
 
@@ -56,7 +56,7 @@ def read_readme_command() -> list[str]:
 
 def copy_image(lender: Computer) -> None:
     """Give the lender the image under the README's name. The machine's own engine keeps it between runs."""
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         engine.api.timeout = lender.engine.api.timeout = PATIENCE_S
         (image,) = lender.engine.images.load(engine.images.get(IMAGE.build()).save())
     image.tag(PYTORCH.official)

@@ -20,10 +20,11 @@ from node.backup.models import BackupRepository, Snapshot
 from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
 from node.notice.models import Notice
-from tests.integration.backups.test_volumes import place, restored, site
+from tests.integration.backups.test_volumes import restore_volume, site
 from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import played, service, tree
+from tests.unit.deployments.storage.transfer.test_copying import place
+from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 
@@ -34,20 +35,22 @@ DUMP = {"command": ["dump"], "leave_out": ["/data"]}
 def run_database(site, backup=DUMP) -> Deployment:
     site.volume("data", "latest rows")
     site.volume("dump", "old rows")
-    ensemble = tree(db=service(volumes=["data:/data", "dump:/dump"], backup=backup)) | {"sleep_after": "30m"}
-    deployment = world.submit(site.node, site.alice, ensemble, name="shop")
-    played(deployment)
+    ensemble = make_service_ensemble(db=make_service(volumes=["data:/data", "dump:/dump"], backup=backup)) | {
+        "sleep_after": "30m"
+    }
+    deployment = world.submit_ensemble(site.node, site.alice, ensemble, name="shop")
+    run_until_settled(deployment)
     Volume.objects.update(last_allocation=deployment.allocations.get().pk)
     return deployment
 
 
 def stop(deployment):
     request_deployment_stop(deployment, "asked for")
-    played(deployment)
+    run_until_settled(deployment)
 
 
 def crash(deployment):
-    world.ended(deployment.allocations.get(), "exit_code", 1)
+    world.report_ended(deployment.allocations.get(), "exit_code", 1)
 
 
 def sleep_without_quota(deployment):
@@ -77,7 +80,7 @@ def test_backup_without_dump_is_incomplete_and_has_the_data(site, end):
     snapshots = back_up()
     assert "db of shop" in site.ask("info/backup", Name="dump")["Incomplete"]
     assert Notice.objects.get(title__contains="incomplete").to == site.alice
-    assert restored(site, snapshots["data"].pk, As="back") == ("done", "")
+    assert restore_volume(site, snapshots["data"].pk, As="back") == ("done", "")
     assert (site.folder("back") / "notes").read_text() == "latest rows"
 
 
@@ -126,6 +129,6 @@ def test_deployment_that_was_used_during_its_dump_stays_awake(site):
     deployment, woken_at = fall_asleep(run_database(site)), timezone.now()
     wake_sleeping_deployment(deployment.pk, "a backup")
     record_deployment_uses([deployment.pk], timezone.now())
-    played(deployment)
+    run_until_settled(deployment)
     assert not resume_sleep(deployment.pk, unused_since=woken_at)
     assert resume_sleep(deployment.pk, unused_since=timezone.now())

@@ -23,7 +23,7 @@ from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.browsing import PAUSE
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
-from tests.support.engine import client
+from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.engine import Engine
@@ -43,7 +43,7 @@ sys.stdin.read()
 
 @pytest.fixture(scope="module")
 def container() -> Iterator[Container]:
-    with closing(client()) as engine:
+    with closing(connect_to_engine()) as engine:
         base.ensure_base_image(engine.api, timeout_s=120)
         made = engine.containers.run(base.REFERENCE, ["sleep", "600"], detach=True, network_mode="none")
         yield made

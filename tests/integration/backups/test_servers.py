@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import RepositoryLocation
-from tests.support.backups import KEY, S3_KEYS, s3_server, sftp_server
+from tests.support.backups import KEY, S3_KEYS, run_s3_server, run_sftp_server
 from workers.storage.backup.access import ensure_repository
 
 
@@ -20,7 +20,7 @@ def refused(location, **changes):
 
 
 def test_s3_distinguishes_wrong_credentials_from_an_unreachable_server(tmp_path):
-    with s3_server(tmp_path) as address:
+    with run_s3_server(tmp_path) as address:
         location = RepositoryLocation(address, KEY, *S3_KEYS.values())
         assert refused(location, secret_key="another secret") == "repository_denied"
         assert ensure_repository(location) == ensure_repository(location)
@@ -29,7 +29,7 @@ def test_s3_distinguishes_wrong_credentials_from_an_unreachable_server(tmp_path)
 
 def test_sftp_trusts_only_the_configured_host_key(tmp_path):
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "other"], check=True)
-    with sftp_server(tmp_path / "server") as (address, key, host_key):
+    with run_sftp_server(tmp_path / "server") as (address, key, host_key):
         location = RepositoryLocation(address, KEY, ssh_key=key.read_text(), host_key=host_key)
         assert refused(location, host_key=(tmp_path / "other.pub").read_text()) == "wrong_host_key"
         assert refused(location, ssh_key=(tmp_path / "other").read_text()) == "repository_denied"

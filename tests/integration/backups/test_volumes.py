@@ -33,9 +33,9 @@ from node.notice.models import Notice
 from tests.support import trees
 from tests.support.backups import set_up_repository
 from tests.support.require import require
-from tests.support.trees import MIB, described
+from tests.support.trees import MIB, describe_folder
 from tests.unit.deployments import world
-from tests.unit.deployments.storage.transfer.test_copying import Place, refused
+from tests.unit.deployments.storage.transfer.test_copying import VolumeSite, get_refusal
 from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
 from workers.storage.backup.volumes import owners, snapshots
@@ -46,7 +46,7 @@ from workers.storage.backup.volumes.snapshots import back_up_volumes, run_reques
 
 
 @pytest.fixture
-def site(place: Place, tmp_path: Path) -> Iterator[Place]:
+def site(place: VolumeSite, tmp_path: Path) -> Iterator[VolumeSite]:
     require("restic")
     shutil.rmtree(get_backup_work_path(), ignore_errors=True)
     set_up_repository(tmp_path / "repository")
@@ -55,11 +55,11 @@ def site(place: Place, tmp_path: Path) -> Iterator[Place]:
 
 
 def filled(folder: Path) -> None:
-    trees.filled(folder)
+    trees.fill_folder(folder)
     (folder / "nowhere").unlink()  # restic 0.14 stores the target of a link as UTF-8
 
 
-def saved(site: Place, name: str) -> int:
+def saved(site: VolumeSite, name: str) -> int:
     assert site.ask("backup", Name=name)["Saving"]
     run_requested_backups(site.alice.pk)
     state = site.ask("info/backup", Name=name)
@@ -67,12 +67,12 @@ def saved(site: Place, name: str) -> int:
     return int(state["Newest"])
 
 
-def restored(site: Place, number: int, **asked: Any) -> tuple[str, str]:
+def restore_volume(site: VolumeSite, number: int, **asked: Any) -> tuple[str, str]:
     transfer = site.worked(site.ask("restore", Backup=number, **asked)["ID"])
     return transfer.state, transfer.reason
 
 
-def noted(site: Place, name: str) -> int:
+def noted(site: VolumeSite, name: str) -> int:
     """Return the number of a backup of which only the row exists."""
     volume = site.volume(name)
     place = {"volume": volume, "node": site.node, "owner": site.alice, "folder": volume.folder, "name": name}
@@ -81,16 +81,16 @@ def noted(site: Place, name: str) -> int:
 
 @pytest.mark.parametrize("root", [True, False])
 def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
-    site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
+    site: VolumeSite, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
     used = site.volume("data").mounted_at
     filled(site.folder("data"))
-    before, number = described(site.folder("data")), saved(site, "data")
+    before, number = describe_folder(site.folder("data")), saved(site, "data")
     (site.folder("data") / "notes").write_text("spoilt")
     (site.folder("data") / "later").touch()
-    assert restored(site, number, Replace=True) == ("done", "")
-    assert described(site.folder("data")) == before
+    assert restore_volume(site, number, Replace=True) == ("done", "")
+    assert describe_folder(site.folder("data")) == before
     assert (site.names(), Volume.objects.get(name="data").mounted_at) == (["data"], used)
     delete_fetched_snapshots()
     assert not list(get_backup_work_path("restores").iterdir())
@@ -98,7 +98,7 @@ def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
 
 @pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
 def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
-    site: Place, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    site: VolumeSite, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: saves and os.geteuid() == 0)
     site.volume("data")
@@ -108,13 +108,13 @@ def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
     monkeypatch.setattr(owners, "is_root", lambda: restores and os.geteuid() == 0)
     (tmp_path / "new").mkdir()
     restore_snapshot_to_folder(open_site_repository(), snapshot, tmp_path / "new" / "data")
-    expected = described(folder)
-    assert described(tmp_path / "new" / "data") == expected
+    expected = describe_folder(folder)
+    assert describe_folder(tmp_path / "new" / "data") == expected
     assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
 
 
 def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
-    site: Place, monkeypatch: pytest.MonkeyPatch
+    site: VolumeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
     monkeypatch.setattr("workers.storage.backup.volumes.mirror.FREE_PART", 0)
@@ -125,14 +125,14 @@ def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
     trim_mirrors()
     assert not list(get_backup_work_path("mirrors").iterdir())
     assert [one["ID"] for one in site.ask("list/backups", Name="data")["Backups"]] == [number]
-    assert restored(site, number, As="other") == ("done", "")
-    assert restored(site, number) == ("done", "")
+    assert restore_volume(site, number, As="other") == ("done", "")
+    assert restore_volume(site, number) == ("done", "")
     assert [(site.folder(name) / "notes").read_text() for name in site.names()] == ["precious"] * 2
 
 
 @pytest.mark.parametrize("root", [True, False])
 def test_single_file_is_restored_with_its_owner_and_overwrites_only_on_request(
-    site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
+    site: VolumeSite, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
     site.volume("data")
@@ -142,82 +142,84 @@ def test_single_file_is_restored_with_its_owner_and_overwrites_only_on_request(
     file.chmod(0o640)
     if os.geteuid() == 0:
         os.chown(file, 123, 456)
-    before, number = described(folder)["deep/a [b]*"], saved(site, "data")
+    before, number = describe_folder(folder)["deep/a [b]*"], saved(site, "data")
     listed = site.ask("restore/files", Backup=number, Path="deep/../deep/")
     assert [(one["Path"], one["SizeBytes"]) for one in listed["Files"]] == [("/deep/a [b]*", MIB + 1)]
     assert site.ask("restore/files", Backup=number, Limit=1)["Files"][0]["Path"] == "/db"
-    refused("not_found", site, "restore/files", Backup=number, Path="/../owners")
+    get_refusal("not_found", site, "restore/files", Backup=number, Path="/../owners")
     file.write_text("newer")
-    assert "already" in restored(site, number, File="deep/a [b]*")[1]
-    assert restored(site, number, File="deep/a [b]*", FileAs="old/one") == ("done", "")
+    assert "already" in restore_volume(site, number, File="deep/a [b]*")[1]
+    assert restore_volume(site, number, File="deep/a [b]*", FileAs="old/one") == ("done", "")
     assert file.read_text() == "newer"
-    assert restored(site, number, File="deep/a [b]*", Replace=True) == ("done", "")
+    assert restore_volume(site, number, File="deep/a [b]*", Replace=True) == ("done", "")
     for name in ("deep/a [b]*", "old/one"):
-        found = described(folder)[name]
+        found = describe_folder(folder)[name]
         assert (found[:3], found[4]) == (before[:3], before[4])
-    assert "no file" in restored(site, number, File="outside", FileAs="x")[1]
-    assert "no file" in restored(site, number, File="missing", FileAs="x")[1]
+    assert "no file" in restore_volume(site, number, File="outside", FileAs="x")[1]
+    assert "no file" in restore_volume(site, number, File="missing", FileAs="x")[1]
 
 
-def test_a_damaged_backup_leaves_the_volume_as_it_is(site: Place, tmp_path: Path) -> None:
+def test_a_damaged_backup_leaves_the_volume_as_it_is(site: VolumeSite, tmp_path: Path) -> None:
     site.volume("data", "old" * MIB)
     number = saved(site, "data")
     (site.folder("data") / "notes").write_text("new")
-    before = described(site.folder("data"))["notes"]
+    before = describe_folder(site.folder("data"))["notes"]
     for pack in (tmp_path / "repository" / "data").glob("*/*"):
         if not list(get_backup_work_path("restic").glob(f"cache/*/data/*/{pack.name}")):
             pack.chmod(0o600)
             pack.write_bytes(bytes(pack.stat().st_size))
     for asked in ({}, {"File": "notes"}):
-        assert restored(site, number, Replace=True, **asked)[0] == "failed"
-        found = described(site.folder("data"))
+        assert restore_volume(site, number, Replace=True, **asked)[0] == "failed"
+        found = describe_folder(site.folder("data"))
         assert (site.names(), list(found), found["notes"]) == (["data"], [".", "notes"], before)
 
 
-def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is_written(site: Place) -> None:
+def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is_written(
+    site: VolumeSite,
+) -> None:
     number = noted(site, "data")
-    refused("not_found", site, "restore", site.bob, Backup=number, As="mine")
-    refused("not_found", site, "restore/files", site.bob, Backup=number)
+    get_refusal("not_found", site, "restore", site.bob, Backup=number, As="mine")
+    get_refusal("not_found", site, "restore/files", site.bob, Backup=number)
     assert site.ask("list/backups", site.bob)["Total"] == 0
-    assert "another name" in refused("volume_exists", site, "restore", Backup=number)
-    refused("gone", site, "restore", Backup=number, As="none", File="notes")
+    assert "another name" in get_refusal("volume_exists", site, "restore", Backup=number)
+    get_refusal("gone", site, "restore", Backup=number, As="none", File="notes")
     allocation = site.mounting("data")
     for asked in ({}, {"File": "notes"}):
-        assert "stop uses-data" in refused(
+        assert "stop uses-data" in get_refusal(
             "volume_mounted", site, "restore", Backup=number, Replace=True, **asked
         )
     Allocation.objects.filter(pk=allocation.pk).update(status="completed")
     set_quota(site.alice, {"disk_bytes": 10 * MIB})
-    assert "quota" in refused("no_room", site, "restore", Backup=number, As="other")
+    assert "quota" in get_refusal("no_room", site, "restore", Backup=number, As="other")
     assert not Transfer.objects.exists()
 
 
-def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_for(site: Place) -> None:
+def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_for(site: VolumeSite) -> None:
     key = site.ask("restore", Backup=noted(site, "data"), Replace=True)["ID"]
     Volume.objects.update(mounted_at=timezone.now())
     transfer = site.worked(key)
     assert (transfer.state, transfer.reason) == ("failed", "a deployment has mounted data meanwhile")
 
 
-def test_volume_is_excluded_by_its_owner_or_by_all_its_services(site: Place) -> None:
+def test_volume_is_excluded_by_its_owner_or_by_all_its_services(site: VolumeSite) -> None:
     for name in ("cache", "shared", "scratch", "lost"):
         site.volume(name)
-    first = world.allocation("service", volumes=["cache:/cache", "shared:/shared"])
+    first = world.make_allocation("service", volumes=["cache:/cache", "shared:/shared"])
     services = {
         "a": first | {"backup": {"leave_out": ["/cache/", "/shared"]}},
-        "b": world.allocation("service", volumes=["shared:/shared"]),
+        "b": world.make_allocation("service", volumes=["shared:/shared"]),
     }
-    deployment = world.submit(site.node, site.alice, world.ensemble(services), name="app")
+    deployment = world.submit_ensemble(site.node, site.alice, world.make_ensemble(services), name="app")
     deployment_advance(deployment.pk)
     assert site.ask("backup/choose", Name="scratch")["LeftOutBy"] == "its owner"
     Volume.objects.filter(name="lost").update(missing_at=timezone.now())
     assert [one.name for one in list_volumes_to_back_up()] == ["shared"]
     assert describe_skipped_volumes() == [f"lost of alice on {site.node.name}: its files are gone"]
     assert [one["Name"] for one in site.ask("backup/deployment", Deployment="app")["Volumes"]] == ["shared"]
-    refused("not_saved", site, "backup", Name="lost")
+    get_refusal("not_saved", site, "backup", Name="lost")
 
 
-def test_failing_volume_reports_its_error_and_does_not_block_other_backups(site: Place) -> None:
+def test_failing_volume_reports_its_error_and_does_not_block_other_backups(site: VolumeSite) -> None:
     volumes = [site.volume(name) for name in ("first", "second")]
     shutil.rmtree(site.folder("first"))
     first, second = back_up_volumes(volumes, reason="schedule")
@@ -237,7 +239,7 @@ def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: P
     assert done.returncode == 1 and not done.stdout
 
 
-def test_restore_under_a_new_name_resumes_its_partial_copy(site: Place) -> None:
+def test_restore_under_a_new_name_resumes_its_partial_copy(site: VolumeSite) -> None:
     site.volume("data", "precious")
     transfer = Transfer.objects.get(pk=site.ask("restore", Backup=saved(site, "data"), As="back")["ID"])
     progress.open_transfer_copy(
@@ -247,31 +249,31 @@ def test_restore_under_a_new_name_resumes_its_partial_copy(site: Place) -> None:
     assert (site.folder("back") / "notes").read_text() == "precious"
 
 
-def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: Place, tmp_path: Path) -> None:
+def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: VolumeSite, tmp_path: Path) -> None:
     site.volume("data")
     with (site.folder("data") / "disk").open("wb") as file:
         file.write(b"begin")
         file.truncate(64 * MIB)
     number = saved(site, "data")
     set_quota(site.alice, {"disk_bytes": 16 * MIB})
-    assert restored(site, number, As="back") == ("done", "")
+    assert restore_volume(site, number, As="back") == ("done", "")
     restore_snapshot_to_folder(open_site_repository(), Snapshot.objects.get(pk=number), tmp_path / "new")
     for folder in (site.folder("back"), tmp_path / "new"):
-        assert described(folder) == described(site.folder("data"))
+        assert describe_folder(folder) == describe_folder(site.folder("data"))
         assert (folder / "disk").stat().st_blocks * 512 < MIB
 
 
-def test_deleted_volume_is_not_restored_beside_its_copy_without_a_target(site: Place) -> None:
+def test_deleted_volume_is_not_restored_beside_its_copy_without_a_target(site: VolumeSite) -> None:
     number = noted(site, "data")
     Volume.objects.update(node=world.make_node())
     Snapshot.objects.update(volume=None)
-    assert "another one called data" in refused(
+    assert "another one called data" in get_refusal(
         "volume_elsewhere", site, "restore", Backup=number, Replace=True
     )
     assert site.ask("restore", Backup=number, To=site.node.peer_id)["State"] == "copying"
 
 
-def test_volume_name_resolves_to_the_own_volume_even_without_backups(site: Place) -> None:
+def test_volume_name_resolves_to_the_own_volume_even_without_backups(site: VolumeSite) -> None:
     number, root = noted(site, "data"), ensure_user_identity(create_user("root", admin=True))
 
     def listed(name: str) -> list[int]:
@@ -282,15 +284,15 @@ def test_volume_name_resolves_to_the_own_volume_even_without_backups(site: Place
     assert (listed("data"), listed("alice/data")) == ([], [number])
 
 
-def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: Place) -> None:
+def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: VolumeSite) -> None:
     number, operator = noted(site, "data"), ensure_user_identity(create_user("opa", role="operator"))
     assert site.ask("list/backups", operator)["Backups"] == []
-    refused("not_found", site, "restore", operator, Backup=number, Replace=True)
-    refused("not_found", site, "restore/files", operator, Backup=number)
-    refused("not_authorized", site, "backup/choose", operator, Name="data")
+    get_refusal("not_found", site, "restore", operator, Backup=number, Replace=True)
+    get_refusal("not_found", site, "restore/files", operator, Backup=number)
+    get_refusal("not_authorized", site, "backup/choose", operator, Name="data")
 
 
-def test_owner_is_notified_once_per_cause_until_a_backup_succeeds(site: Place) -> None:
+def test_owner_is_notified_once_per_cause_until_a_backup_succeeds(site: VolumeSite) -> None:
     one, other = site.volume("one"), site.volume("other")
     ends = [
         (one, "exit code 1"),
@@ -307,7 +309,7 @@ def test_owner_is_notified_once_per_cause_until_a_backup_succeeds(site: Place) -
     )
 
 
-def test_changing_the_repository_reports_the_backups_left_behind(site: Place, tmp_path: Path) -> None:
+def test_changing_the_repository_reports_the_backups_left_behind(site: VolumeSite, tmp_path: Path) -> None:
     noted(site, "data")
     root = ensure_user_identity(create_user("root", admin=True))
     assert site.ask("/dms/backup/set", root, KeepDaily=3)["LeftBehind"] == ""
@@ -316,7 +318,7 @@ def test_changing_the_repository_reports_the_backups_left_behind(site: Place, tm
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_lowering_retention_frees_a_full_repository(site: Place, tmp_path: Path) -> None:
+def test_lowering_retention_frees_a_full_repository(site: VolumeSite, tmp_path: Path) -> None:
     require("root")
     (disk := tmp_path / "disk").mkdir()
     with ExitStack() as stack:

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_transfers import folders
+from tests.integration.test_transfers import list_volume_folders
 from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.testbed import made
-from tests.support.trees import described, files_holding, filled
+from tests.support.testbed import create_testbed
+from tests.support.trees import describe_folder, fill_folder, find_files_containing
 
 pytestmark = pytest.mark.timeout(1500)
 KEY = "the key of the repository"
@@ -43,7 +43,7 @@ def ensemble(peer: str, prefix: str) -> str:
 
 def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(tmp_path: Path) -> None:
     require("restic")
-    with made("--nodes", "2", "--workers", "1") as bed:
+    with create_testbed("--nodes", "2", "--workers", "1") as bed:
         (here, there), (worker,) = bed.sites, bed.workers
         here.ask("/dms/backup/set", Address=str(tmp_path / "repository"), Password=KEY, Schedule="")
         kim, file = Person.added(here, "kim", tmp_path), tmp_path / "count.json"
@@ -52,10 +52,10 @@ def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(t
             file.write_text(ensemble(peer, name))
             kim.cli("apply", "-f", str(file), "--name", name, "--wait")
             wait_for(lambda name=name: f"{name}-two" in kim.volumes(), what="its volumes", timeout_s=90)
-            (one,), (two,) = (folders(machine, f"{name}-{which}") for which in ("one", "two"))
-            filled(one / "tree")
+            (one,), (two,) = (list_volume_folders(machine, f"{name}-{which}") for which in ("one", "two"))
+            fill_folder(one / "tree")
             (one / "tree" / "nowhere").unlink()  # restic 0.14 stores the target of a link as UTF-8
-            before = described(one / "tree")
+            before = describe_folder(one / "tree")
             file.write_text(ensemble(peer, name).replace("200MiB", "201MiB"))
             said = kim.cli("apply", "-f", str(file), "--name", name, "--backup", "--wait").stderr
             assert said.count("is saved as backup") == 2
@@ -63,7 +63,7 @@ def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(t
             kim.cli(
                 "volume", "restore", f"{name}-one", "--file", "tree/db/table", "--file-as", "table", "--wait"
             )
-            assert described(one)["table"][:3] == before["db/table"][:3]
+            assert describe_folder(one)["table"][:3] == before["db/table"][:3]
             kim.cli("stop", name, "--wait")
             last = (one / "steps").stat().st_size
             for which in ("one", "two"):
@@ -73,13 +73,13 @@ def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(t
                 ).raise_for_status()
             steps = [(folder / "steps").stat().st_size for folder in (one, two)]
             assert steps[0] - steps[1] in (0, 1) and 0 < steps[0] < last
-            assert (described(one / "tree"), (one / "dump").read_text()) == (before, "dumped\n")
+            assert (describe_folder(one / "tree"), (one / "dump").read_text()) == (before, "dumped\n")
             assert not (one / "table").exists()
 
         for secret in (KEY, str(tmp_path / "repository")):
-            assert files_holding(secret, there.home) == []
+            assert find_files_containing(secret, there.home) == []
 
         bed.cli("kill", there.name)
         assert "far-one is not saved" in kim.cli("volume", "backup", "far-one", "--wait", check=False).stderr
         kim.cli("volume", "restore", "far-one", "--to", here.document["peer_id"], "--as", "home", "--wait")
-        assert (folders(here, "home")[0] / "dump").read_text() == "dumped\n"
+        assert (list_volume_folders(here, "home")[0] / "dump").read_text() == "dumped\n"

@@ -9,7 +9,7 @@ import pytest
 from dmsweb.testbed.rules.plan import INTERNET
 from tests.support.connections import pool_sites, wait_for_connection
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-consent"), pytest.mark.timeout(600)]
 # UPnP's search, and NAT-PMP with its successor PCP.
@@ -24,7 +24,7 @@ COUNTED_PACKETS = {
 @pytest.fixture
 def bed() -> Iterator[Bed]:
     """Two sites in one home, whose packets are counted from before their start."""
-    with made("--homes", "upnp,same", "--no-docker") as running:
+    with create_testbed("--homes", "upnp,same", "--no-docker") as running:
         for site in running.sites:
             site.cli("site", "down")
             for match in COUNTED_PACKETS.values():

@@ -8,15 +8,15 @@ from contextlib import contextmanager
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import chromium, log_in, unfold, visitor
+from tests.e2e.browser import log_in, open_window, run_chromium, unfold_form
 from tests.support.connections import wait_for_connection
-from tests.support.testbed import BedSite, made
+from tests.support.testbed import BedSite, create_testbed
 
 
 @contextmanager
 def open_sites_page(site: BedSite) -> Iterator[Page]:
     """Start a browser on the site's machine."""
-    with site.inside.entered(), chromium() as browser, visitor(browser, site) as window:
+    with site.inside.entered(), run_chromium() as browser, open_window(browser, site) as window:
         log_in(window)
         yield window.open("/peers/")
         assert window.violations() == []
@@ -25,10 +25,10 @@ def open_sites_page(site: BedSite) -> Iterator[Page]:
 
 @pytest.mark.timeout(300)
 def test_dialogs_pool_two_homes_and_show_the_path() -> None:
-    with made("--homes", "symmetric,symmetric", "--no-docker") as bed:
+    with create_testbed("--homes", "symmetric,symmetric", "--no-docker") as bed:
         inviter, joiner = bed.sites
         with open_sites_page(inviter) as page:
-            unfold(page, "Invite a site")
+            unfold_form(page, "Invite a site")
             page.locator("#invite").get_by_role("button").last.click()
             link = page.locator("#invitation-link").inner_text()
         with open_sites_page(joiner) as page:

@@ -7,11 +7,11 @@ import pytest
 from tests.support.endpoint_guard import GUARD, REFUSAL
 from tests.support.services import wait_for
 from tests.support.site import running_site
-from tests.support.world import world
+from tests.support.world import create_machines
 
 
 def test_endpoint_of_a_site_outside_homes_does_not_bind_and_fails_the_test() -> None:
-    with world("cone", engines=False) as isolated:
+    with create_machines("cone", engines=False) as isolated:
         machine = isolated.machines[0].inside
         with machine.entered(), running_site() as site:
             site.cli("machines", "connection", "direct", check=False)

@@ -11,12 +11,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.e2e.test_ssh import Computer, commands_work
-from tests.integration.test_testbed_libp2p import revocations, revoked_by
-from tests.integration.test_transfers import folders
+from tests.e2e.test_ssh import Computer, check_commands
+from tests.integration.test_testbed_libp2p import grant_and_revoke, read_revocations
+from tests.integration.test_transfers import list_volume_folders
 from tests.support.connections import list_tracebacks, pool_sites, wait_for_connection
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 from tests.support.trees import MIB
 
 pytestmark = [pytest.mark.xdist_group("homes-journey"), pytest.mark.timeout(600)]
@@ -39,7 +39,7 @@ class Roles:
 @pytest.fixture(scope="module", params=["one network without a relay", "two symmetric NATs"])
 def bed(request: pytest.FixtureRequest) -> Iterator[Bed]:
     has_relay = request.param == "two symmetric NATs"
-    with made("--homes", "symmetric,symmetric" if has_relay else "nat,same") as running:
+    with create_testbed("--homes", "symmetric,symmetric" if has_relay else "nat,same") as running:
         if not has_relay:
             running.cli("relay", "stop")
         for site in running.sites:
@@ -103,7 +103,7 @@ def test_service_is_reached_by_logs_exec_ssh_and_its_web_address(roles: Roles, t
     done = borrower.cli("exec", "web", "--", "sh", "-c", "cat; hostname >&2; exit 7", stdin="a", check=False)
     assert (done.stdout, done.returncode) == ("a", 7)
 
-    commands_work(Computer.of(borrower, tmp_path), "web.dms")
+    check_commands(Computer.of(borrower, tmp_path), "web.dms")
 
     address = httpx.URL(
         borrower.json("deployments", "publish", "web", "8000", "--to", "everybody")["address"]
@@ -119,7 +119,7 @@ def test_volume_is_copied_to_the_other_site(roles: Roles, project: Path) -> None
 
     roles.borrower.cli("volumes", "copy", name, "--to", roles.lender.name, "--wait")
 
-    (copy,) = folders(roles.lender, name)
+    (copy,) = list_volume_folders(roles.lender, name)
     assert (copy / "blob").read_bytes() == BLOB
 
 
@@ -139,6 +139,6 @@ def test_both_sites_sign_a_statement(roles: Roles) -> None:
 
 
 def test_revocation_reaches_the_other_site(roles: Roles) -> None:
-    revocation = revoked_by(roles.lender)
+    revocation = grant_and_revoke(roles.lender)
 
-    wait_for(lambda: revocation in revocations(roles.borrower), what="the revocation", timeout_s=60)
+    wait_for(lambda: revocation in read_revocations(roles.borrower), what="the revocation", timeout_s=60)

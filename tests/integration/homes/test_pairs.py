@@ -8,7 +8,7 @@ from itertools import combinations_with_replacement
 import pytest
 
 from tests.support.connections import pool_sites, wait_for_connection
-from tests.support.testbed import BedSite, made
+from tests.support.testbed import BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-pairs"), pytest.mark.timeout(900)]
 KINDS = ("public", "upnp", "nat", "symmetric", "no-udp")
@@ -19,7 +19,7 @@ Homes = Mapping[str, tuple[BedSite, BedSite]]
 @pytest.fixture(scope="module")
 def homes() -> Iterator[Homes]:
     """Two sites of each kind."""
-    with made("--homes", ",".join(KINDS * 2), "--no-docker") as bed:
+    with create_testbed("--homes", ",".join(KINDS * 2), "--no-docker") as bed:
         yield {kind: bed.sites[index :: len(KINDS)] for index, kind in enumerate(KINDS)}
 
 

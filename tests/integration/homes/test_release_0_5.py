@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.connections import pool_sites, wait_for_connection
-from tests.support.releases import V0_5, source_of
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.releases import V0_5, get_release_source
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-release"), pytest.mark.timeout(600)]
 
@@ -17,7 +17,9 @@ pytestmark = [pytest.mark.xdist_group("homes-release"), pytest.mark.timeout(600)
 @pytest.fixture
 def bed() -> Iterator[Bed]:
     """A site behind a NAT, and two with HTTPS addresses, of which the second runs 0.5."""
-    with made("--homes", "symmetric,public,public", "--release", f"{source_of(V0_5)}:1") as running:
+    with create_testbed(
+        "--homes", "symmetric,public,public", "--release", f"{get_release_source(V0_5)}:1"
+    ) as running:
         for site in running.sites[1:]:
             site.cli("site", "down")
             site.environment |= {"DMS_TLS": "self"}

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.connections import REPAIR_TIMEOUT_S, is_answered, pool_sites, wait_for_connection
 from tests.support.homes import Attempt, Homes, Terminal, open_terminal, pool_homes_behind_routers
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-repair"), pytest.mark.timeout(600)]
 COUNTER = 'n=0; while :; do n=$((n + 1)); echo "line $n"; sleep 0.2; done'
@@ -116,7 +116,7 @@ class TestRelayedConnection:
 
 @pytest.fixture(scope="class")
 def pooled_bed() -> Iterator[Bed]:
-    with made("--homes", "upnp,nat", "--no-docker") as bed:
+    with create_testbed("--homes", "upnp,nat", "--no-docker") as bed:
         pool_sites(*bed.sites)
         yield bed
 

@@ -14,14 +14,14 @@ from node.peers.rules.invitations import InvitationLink
 from tests.support.connections import list_tracebacks, pool_sites, wait_for_connection
 from tests.support.iroh_stranger import CROWD_SIZE
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, made
+from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-strangers"), pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    with made("--homes", "public,nat,nat") as running:
+    with create_testbed("--homes", "public,nat,nat") as running:
         lender, laptop, _ = running.sites
         lender.cli("machines", "onboard")
         pool_sites(lender, laptop)

@@ -10,15 +10,15 @@ import pytest
 
 from dmsweb.testbed.rules.plan import IROH_RELAY_PORT, PORT, SEALED_PREFIX
 from tests.support.namespaces import Namespace
-from tests.support.testbed import made
-from tests.support.world import INTERNET, World, world_of_homes
+from tests.support.testbed import create_testbed
+from tests.support.world import INTERNET, MachineNetwork, create_home_machines
 
 SILENCE_S = 0.3
 
 
 @pytest.fixture(scope="module")
-def homes() -> Iterator[World]:
-    with world_of_homes("public", "upnp", "symmetric", "no-udp", "nat", "same") as world:
+def homes() -> Iterator[MachineNetwork]:
+    with create_home_machines("public", "upnp", "symmetric", "no-udp", "nat", "same") as world:
         yield world
 
 
@@ -49,7 +49,7 @@ def can_connect(namespace: Namespace, address: str, port: int) -> bool:
     return True
 
 
-def test_no_router_forwards_a_port(homes: World) -> None:
+def test_no_router_forwards_a_port(homes: MachineNetwork) -> None:
     for machine in homes.machines:
         is_public = machine.plan.home_kind == "public"
         with machine.inside.serving("site", PORT):
@@ -57,13 +57,13 @@ def test_no_router_forwards_a_port(homes: World) -> None:
         assert bool(find_sender_address(homes.internet, machine.inside, machine.plan.address)) == is_public
 
 
-def test_udp_is_allowed_out_of_every_home_except_the_no_udp_one(homes: World) -> None:
+def test_udp_is_allowed_out_of_every_home_except_the_no_udp_one(homes: MachineNetwork) -> None:
     for machine in homes.machines:
         expected = None if machine.plan.home_kind == "no-udp" else machine.plan.address
         assert find_sender_address(machine.inside, homes.internet, INTERNET) == expected
 
 
-def test_machines_of_one_home_share_its_network_and_its_changed_address(homes: World) -> None:
+def test_machines_of_one_home_share_its_network_and_its_changed_address(homes: MachineNetwork) -> None:
     *_, first, second = homes.machines
     old_address = first.plan.address
     homes.readdress(second)
@@ -73,7 +73,7 @@ def test_machines_of_one_home_share_its_network_and_its_changed_address(homes: W
     assert find_sender_address(first.inside, homes.internet, INTERNET) == first.plan.address
 
 
-def test_relay_is_reachable_from_every_home_unless_it_is_stopped(homes: World) -> None:
+def test_relay_is_reachable_from_every_home_unless_it_is_stopped(homes: MachineNetwork) -> None:
     homes.iroh_relay.stop()
     assert not any(can_connect(machine.inside, INTERNET, IROH_RELAY_PORT) for machine in homes.machines)
     homes.iroh_relay.start()
@@ -81,7 +81,7 @@ def test_relay_is_reachable_from_every_home_unless_it_is_stopped(homes: World) -
 
 
 def test_sites_in_homes_listen_on_loopback_and_have_no_way_out() -> None:
-    with made("--homes", "nat,same", "--no-docker") as bed:
+    with create_testbed("--homes", "nat,same", "--no-docker") as bed:
         for site in bed.sites:
             assert site.netns.startswith(SEALED_PREFIX)
             assert site.document["bind"] == "127.0.0.1"

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.connections import pool_sites
-from tests.support.testbed import made
+from tests.support.testbed import create_testbed
 
 
 @pytest.mark.ci
 @pytest.mark.timeout(300)
 def test_job_with_upload_and_results_runs_in_another_home(tmp_path: Path) -> None:
     (tmp_path / "input").write_text("from the laptop")
-    with made("--homes", "nat,symmetric") as bed:
+    with create_testbed("--homes", "nat,symmetric") as bed:
         laptop, lender = bed.sites
         lender.cli("machines", "onboard")
         pool_sites(lender, laptop)

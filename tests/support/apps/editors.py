@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.apps.image import Image, user
+from tests.support.apps.image import Image, make_user_line
 from tests.support.apps.installed import Conda
 
 JUPYTER_SETTINGS = """c.ServerApp.ip = ""
@@ -18,7 +18,7 @@ JUPYTERLAB = Image(
         "/usr/local/bin/start-notebook.py": '#!/bin/sh\nexec jupyter lab "$@"\n',
         "/etc/jupyter/jupyter_server_config.py": JUPYTER_SETTINGS,
     },
-    layout=f"""{user("jovyan", 1000, 100)}
+    layout=f"""{make_user_line("jovyan", 1000, 100)}
 USER 1000
 WORKDIR /home/jovyan
 RUN mkdir work
@@ -34,7 +34,7 @@ CODE_SERVER = Image(
     official="codercom/code-server:4.133.0",
     contents=(Conda(("code-server=4.114.0",)),),
     files={"/usr/bin/entrypoint.sh": START_CODE_SERVER},
-    layout=f"""{user("coder", 1000, 1000)}
+    layout=f"""{make_user_line("coder", 1000, 1000)}
 USER 1000
 WORKDIR /home/coder
 ENV USER=coder EXTENSIONS_GALLERY={{}}

@@ -15,18 +15,18 @@ from docker import DockerClient
 
 from tests.support.apps.installed import Installed
 from tests.support.builds import build_lock
-from tests.support.engine import client
-from tests.support.programs import PATIENCE_S, layer_for, script
+from tests.support.engine import connect_to_engine
+from tests.support.programs import PATIENCE_S, make_layer, write_script
 
 PATH = "/opt/conda/bin:/opt/packages/bin:/usr/local/bin:/usr/bin:/bin"
 
 
-def compiled(*modules: str) -> str:
+def make_compile_line(*modules: str) -> str:
     """Return the line of a Dockerfile that compiles what these modules import. Else each container would do so."""
     return f"RUN python3 -c 'import {', '.join(modules)}'"
 
 
-def user(name: str, uid: int, gid: int) -> str:
+def make_user_line(name: str, uid: int, gid: int) -> str:
     """Return the line of a Dockerfile that adds a user with a home."""
     return (
         f"RUN echo {name}:x:{uid}:{gid}::/home/{name}:/bin/bash >>/etc/passwd && echo {name}:x:{gid}: >>/etc/group"
@@ -44,7 +44,7 @@ class System(Installed):
     python: str = sys.version
 
     def fill(self, folder: Path) -> None:
-        layer = layer_for([content.folder() for content in self.contents], ("bash", "env", *self.tools))
+        layer = make_layer([content.folder() for content in self.contents], ("bash", "env", *self.tools))
         layer.add_link("bin/bash", "/usr/bin/bash")
         folder.mkdir()
         subprocess.run(["tar", "-xpC", folder], input=layer.build_tar(), check=True)
@@ -70,7 +70,7 @@ class Image:
         name = f"dms-test/{program}:{hashlib.sha256(repr(self).encode()).hexdigest()[:12]}"
         with (
             build_lock(name),
-            closing(DockerClient(engine_address) if engine_address else client()) as engine,
+            closing(DockerClient(engine_address) if engine_address else connect_to_engine()) as engine,
         ):
             engine.api.timeout = PATIENCE_S
             if not engine.images.list(name):
@@ -98,7 +98,7 @@ class Image:
         with tempfile.TemporaryDirectory() as context:
             lines = [f"FROM {base}"]
             for number, (path, text) in enumerate(self.files.items()):
-                script(Path(context, str(number)), text)
+                write_script(Path(context, str(number)), text)
                 lines.append(f"COPY {number} {path}")
             Path(context, "Dockerfile").write_text("\n".join([*lines, self.layout]))
             engine.images.build(path=context, tag=name, forcerm=True, pull=False, network_mode="none")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.apps.image import Image, compiled
+from tests.support.apps.image import Image, make_compile_line
 from tests.support.apps.installed import TORCH, Conda, PyPI
 
 UNUSED_OF_TORCH = ("torch/include", "torch/test")
@@ -16,7 +16,7 @@ MLFLOW = Image(
     official="ghcr.io/mlflow/mlflow:v3.18.0",
     contents=(PyPI(("mlflow==3.18.0",), ("*/tests", "*/*/tests")),),
     layout=f"""ENV MLFLOW_DISABLE_TELEMETRY=true MLFLOW_MODEL_CATALOG_URI=""
-{compiled("mlflow.cli", "mlflow.server", "mlflow.store.tracking.sqlalchemy_store")}
+{make_compile_line("mlflow.cli", "mlflow.server", "mlflow.store.tracking.sqlalchemy_store")}
 CMD ["python3"]
 """,
 )
@@ -24,7 +24,7 @@ CMD ["python3"]
 DASK = Image(
     official="ghcr.io/dask/dask:2026.7.1",
     contents=(PyPI(("dask[distributed,diagnostics]==2026.7.1",), ("*/tests",)), Conda(("tini",))),
-    layout=f"""{compiled("distributed.cli.dask_worker", "distributed.dashboard.scheduler")}
+    layout=f"""{make_compile_line("distributed.cli.dask_worker", "distributed.dashboard.scheduler")}
 ENTRYPOINT ["tini", "-g", "--"]
 """,
 )

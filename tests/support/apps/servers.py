@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.apps.image import Image, user
+from tests.support.apps.image import Image, make_user_line
 from tests.support.apps.installed import Conda
 
 # Like the makers' script, it begins as root, and sets a new database up with a server that has no TCP port.
@@ -25,7 +25,7 @@ POSTGRESQL = Image(
     contents=(Conda(("postgresql=17.10",)),),
     tools=("setpriv",),
     files={"/usr/local/bin/docker-entrypoint.sh": START_POSTGRESQL},
-    layout=f"""{user("postgres", 999, 999)}
+    layout=f"""{make_user_line("postgres", 999, 999)}
 ENV PGDATA=/var/lib/postgresql/data
 VOLUME /var/lib/postgresql/data
 STOPSIGNAL SIGINT
@@ -51,7 +51,7 @@ NGINX = Image(
     official="nginx:1.30",
     contents=(Conda(("nginx=1.30.0",)),),
     files={"/opt/conda/etc/nginx/nginx.conf": NGINX_SETTINGS, "/usr/share/nginx/html/index.html": "Welcome"},
-    layout=f"""{user("nginx", 101, 101)}
+    layout=f"""{make_user_line("nginx", 101, 101)}
 STOPSIGNAL SIGQUIT
 EXPOSE 80
 CMD ["nginx", "-g", "daemon off;"]

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from openai import OpenAI
 
-from tests.e2e.test_forward import forwarded
+from tests.e2e.test_forward import forward_port
 from tests.support.apps import editors, models, science, servers
 from tests.support.apps.image import Image
 from tests.support.apps.installed import GGUF_FILE, MODEL
@@ -52,7 +52,7 @@ class Use(ABC):
 
     @contextmanager
     def port(self, inside: int, allocation: str = "main") -> Iterator[int]:
-        with forwarded(self.site, self.template, allocation, f"0:{inside}") as (port, _):
+        with forward_port(self.site, self.template, allocation, f"0:{inside}") as (port, _):
             yield port
 
     @contextmanager
@@ -272,7 +272,7 @@ USES = (Workspace, Pages, Database, Objects, LlamaCpp, Notebook, Editor, Cluster
 USES_PER_RELEASE = 3
 
 
-def unless_in_rotation(use: type[Use], marker: pytest.MarkDecorator) -> Callable[[Any], Any]:
+def mark_unless_in_rotation(use: type[Use], marker: pytest.MarkDecorator) -> Callable[[Any], Any]:
     """Mark a test unless this run has chosen its template, so that a release installs few programs."""
     if use in choose_cases(USES, USES_PER_RELEASE):
         return lambda test: test

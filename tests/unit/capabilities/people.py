@@ -26,7 +26,7 @@ KEYS = {name: PrivateKey.generate() for name in ("org", "unit", "bob", "actor", 
 DIDS = {name: encode_did_key(key.public) for name, key in KEYS.items()}
 
 
-def token(issuer: str, subject: str, *paths: str, **more: Any) -> Token:
+def make_token(issuer: str, subject: str, *paths: str, **more: Any) -> Token:
     """Return a token between two of the people; a delegation for an hour unless `more` says otherwise."""
     values: dict[str, Any] = {"action": "delegate", "expires_ns": LATER} | more
     if "audience" in values:
@@ -34,11 +34,11 @@ def token(issuer: str, subject: str, *paths: str, **more: Any) -> Token:
     return issue_token(KEYS[issuer], subject=DIDS[subject], capabilities=paths, **values)
 
 
-def chain(*paths: str, **last: Any) -> Token:
+def make_chain(*paths: str, **last: Any) -> Token:
     """Return org -> unit -> bob -> actor, the last an invoke token."""
-    first = token("org", "unit", "/dms", "/public")
-    second = token("unit", "bob", "/dms/node", "/public", chain=first)
-    return token(
+    first = make_token("org", "unit", "/dms", "/public")
+    second = make_token("unit", "bob", "/dms/node", "/public", chain=first)
+    return make_token(
         "bob",
         "actor",
         *(paths or ("/dms/node/peers",)),
@@ -46,7 +46,7 @@ def chain(*paths: str, **last: Any) -> Token:
     )
 
 
-def signed_by(issuer: str, forged: Token) -> Token:
+def sign_as(issuer: str, forged: Token) -> Token:
     """Return `forged` with a good signature of `issuer`, whatever it claims."""
     bare = replace(forged, signature=b"")
     return replace(bare, signature=KEYS[issuer].sign(bare.signed_bytes()))

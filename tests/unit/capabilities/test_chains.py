@@ -27,7 +27,17 @@ from capabilities.token.rules.tokens import (
     subsumes,
     verify_token,
 )
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, Wallet, chain, signed_by, token
+from tests.unit.capabilities.people import (
+    DIDS,
+    KEYS,
+    LATER,
+    NOW,
+    SECOND,
+    Wallet,
+    make_chain,
+    make_token,
+    sign_as,
+)
 
 SEGMENTS = st.lists(st.sampled_from(["dms", "node", "peers", "x"]), min_size=1, max_size=4)
 PATHS = SEGMENTS.map(lambda parts: "/" + "/".join(parts)) | st.just("/")
@@ -68,8 +78,8 @@ def test_capability_implication_is_a_partial_order(a: str, b: str, c: str) -> No
 def test_child_token_cannot_exceed_its_parent(
     held: list[str], wanted: list[str], later: int, depth: int
 ) -> None:
-    parent = token("org", "unit", *held, topics=held, depth=depth)
-    child = token("unit", "bob", *wanted, topics=wanted, chain=parent, expires_ns=LATER + later)
+    parent = make_token("org", "unit", *held, topics=held, depth=depth)
+    child = make_token("unit", "bob", *wanted, topics=wanted, chain=parent, expires_ns=LATER + later)
     narrower = all(any(implies(have, want) for have in held) for want in wanted)
     if narrower and later <= 0:
         verify_token(child, now_ns=NOW)
@@ -79,9 +89,9 @@ def test_child_token_cannot_exceed_its_parent(
 
 @given(st.integers(0, 4), st.integers(1, 5))
 def test_depth_counts_links_to_the_root(depth: int, links: int) -> None:
-    leaf = token("org", "org", "/", depth=depth)
+    leaf = make_token("org", "org", "/", depth=depth)
     for _ in range(links):
-        leaf = token("org", "org", "/", chain=leaf)
+        leaf = make_token("org", "org", "/", chain=leaf)
     if depth and links > depth:
         assert "max token depth exceeded" in fault_of(leaf).detail
     else:
@@ -89,7 +99,7 @@ def test_depth_counts_links_to_the_root(depth: int, links: int) -> None:
 
 
 def test_token_expires_one_nanosecond_after_its_expiry_time() -> None:
-    leaf = chain()
+    leaf = make_chain()
     verify_token(leaf, now_ns=LATER)
     fault = fault_of(leaf, now_ns=LATER + 1)
     assert (fault.code, fault.status) == ("capability_expired", 403)
@@ -97,8 +107,8 @@ def test_token_expires_one_nanosecond_after_its_expiry_time() -> None:
 
 
 def test_token_with_expired_ancestor_is_rejected() -> None:
-    first = token("org", "unit", "/dms", expires_ns=NOW - 1)
-    forged = token("unit", "bob", "/dms", chain=first)
+    first = make_token("org", "unit", "/dms", expires_ns=NOW - 1)
+    forged = make_token("unit", "bob", "/dms", chain=first)
     assert fault_of(forged).code == "capability_expired"
 
 
@@ -128,7 +138,7 @@ CHANGES = [
 
 @pytest.mark.parametrize(("what", "position"), CHANGES)
 def test_token_with_any_altered_link_is_rejected(what: str, position: int) -> None:
-    leaf = chain()
+    leaf = make_chain()
     links = list(leaf.iter_chain())
     altered = TAMPERS[what](links[position])
     for child in reversed(links[:position]):
@@ -144,44 +154,45 @@ def test_token_with_any_altered_link_is_rejected(what: str, position: int) -> No
 @pytest.mark.parametrize(
     ("check", "forge"),
     [
-        ("chain_capability", lambda parent: token("unit", "bob", "/dms", "/other", chain=parent)),
-        ("chain_capability", lambda parent: token("unit", "bob", "/", chain=parent)),
-        ("chain_topic", lambda parent: token("unit", "bob", "/dms", topics=["/u"], chain=parent)),
-        ("chain_expiry", lambda parent: token("unit", "bob", "/dms", expires_ns=LATER + 1, chain=parent)),
-        ("chain_issuer", lambda parent: token("eve", "bob", "/dms", chain=parent)),
-        ("chain_audience", lambda parent: token("unit", "bob", "/dms", chain=parent, audience="")),
-        ("chain_audience", lambda parent: token("unit", "bob", "/dms", chain=parent, audience="eve")),
-        ("chain_audience", lambda parent: token("unit", "bob", chain=parent, audience="eve")),
+        ("chain_capability", lambda parent: make_token("unit", "bob", "/dms", "/other", chain=parent)),
+        ("chain_capability", lambda parent: make_token("unit", "bob", "/", chain=parent)),
+        ("chain_topic", lambda parent: make_token("unit", "bob", "/dms", topics=["/u"], chain=parent)),
+        (
+            "chain_expiry",
+            lambda parent: make_token("unit", "bob", "/dms", expires_ns=LATER + 1, chain=parent),
+        ),
+        ("chain_issuer", lambda parent: make_token("eve", "bob", "/dms", chain=parent)),
+        ("chain_audience", lambda parent: make_token("unit", "bob", "/dms", chain=parent, audience="")),
+        ("chain_audience", lambda parent: make_token("unit", "bob", "/dms", chain=parent, audience="eve")),
+        ("chain_audience", lambda parent: make_token("unit", "bob", chain=parent, audience="eve")),
     ],
 )
 def test_signed_link_that_exceeds_its_parent_is_rejected(check: str, forge: Callable[[Token], Token]) -> None:
-    parent = token("org", "unit", "/dms", topics=["/t"], audience="node")
+    parent = make_token("org", "unit", "/dms", topics=["/t"], audience="node")
     forged = forge(parent)
     if check != "chain_audience":
-        forged = signed_by(
-            "unit" if check != "chain_issuer" else "eve", replace(forged, audience=DIDS["node"])
-        )
+        forged = sign_as("unit" if check != "chain_issuer" else "eve", replace(forged, audience=DIDS["node"]))
     assert fault_of(forged).check == check
 
 
 @pytest.mark.parametrize("action", ["invoke", "broadcast", "revoke"])
 def test_parent_token_must_be_a_delegation(action: str) -> None:
-    parent = token("org", "unit", "/dms", action=action)
-    assert fault_of(token("unit", "bob", "/dms", chain=parent)).check == "chain_action"
+    parent = make_token("org", "unit", "/dms", action=action)
+    assert fault_of(make_token("unit", "bob", "/dms", chain=parent)).check == "chain_action"
 
 
 def test_signature_by_another_key_is_rejected() -> None:
-    assert fault_of(signed_by("eve", token("org", "unit", "/dms"))).check == "signature"
+    assert fault_of(sign_as("eve", make_token("org", "unit", "/dms"))).check == "signature"
 
 
 def test_issuer_without_public_key_is_rejected() -> None:
-    forged = replace(token("org", "unit", "/dms"), issuer="did:web:example.org")
+    forged = replace(make_token("org", "unit", "/dms"), issuer="did:web:example.org")
     assert fault_of(forged).check == "issuer"
 
 
 @pytest.mark.parametrize("position", [0, 1, 2])
 def test_revocation_applies_to_cached_chains(position: int) -> None:
-    leaf, cache = chain(), ChainCache()
+    leaf, cache = make_chain(), ChainCache()
     verify_token(leaf, now_ns=NOW, cache=cache)
     revoked = {list(leaf.iter_chain())[position].key}
     with pytest.raises(TokenError) as caught:
@@ -191,34 +202,34 @@ def test_revocation_applies_to_cached_chains(position: int) -> None:
 
 
 def test_expiry_applies_to_cached_chains() -> None:
-    leaf, cache = chain(), ChainCache()
+    leaf, cache = make_chain(), ChainCache()
     verify_token(leaf, now_ns=NOW, cache=cache)
     with pytest.raises(TokenError):
         verify_token(leaf, now_ns=LATER + 1, cache=cache)
 
 
 def test_revocation_is_valid_when_signed_by_its_issuer_and_not_expired() -> None:
-    parent = token("org", "unit", "/dms")
+    parent = make_token("org", "unit", "/dms")
     revocation = issue_revocation(KEYS["org"], parent)
     verify_token(revocation, now_ns=NOW, revoked={revocation.key})
-    assert fault_of(signed_by("eve", revocation)).check == "signature"
+    assert fault_of(sign_as("eve", revocation)).check == "signature"
     assert fault_of(revocation, now_ns=LATER + 1).code == "capability_expired"
 
 
 def test_verification_cache_is_bounded_and_stores_no_invalid_token() -> None:
     cache = ChainCache(size=4)
     for _ in range(10):
-        verify_token(chain(), now_ns=NOW, cache=cache)
+        verify_token(make_chain(), now_ns=NOW, cache=cache)
     assert len(cache) == 4
     cache.clear()
-    bad = signed_by("eve", token("org", "unit", "/dms"))
+    bad = sign_as("eve", make_token("org", "unit", "/dms"))
     with pytest.raises(TokenError):
         verify_token(bad, now_ns=NOW, cache=cache)
     assert len(cache) == 0
 
 
 def test_invocation_must_match_subject_audience_and_capability() -> None:
-    leaf = chain("/dms/node/peers")
+    leaf = make_chain("/dms/node/peers")
     assert allows_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node/peers/ping")
     assert not allows_invocation(leaf, DIDS["eve"], DIDS["nodeid"], "/dms/node/peers")
     assert not allows_invocation(leaf, DIDS["actor"], DIDS["eve"], "/dms/node/peers")
@@ -230,7 +241,7 @@ def test_invocation_must_match_subject_audience_and_capability() -> None:
 
 
 def test_broadcast_must_match_topic_and_capability() -> None:
-    leaf = token("bob", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
+    leaf = make_token("bob", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
     assert allows_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/broadcast/hello")
     assert not allows_broadcast(leaf, DIDS["actor"], "/other", "/broadcast/hello")
     assert not allows_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/dms")
@@ -249,7 +260,7 @@ def test_broadcast_must_match_topic_and_capability() -> None:
     ],
 )
 def test_delegation_needs_remaining_depth(depth: int, action: str, answer: bool) -> None:
-    parent = token("org", "unit", "/dms", depth=depth)
+    parent = make_token("org", "unit", "/dms", depth=depth)
     wanted = {
         "audience": "",
         "topics": (),
@@ -264,22 +275,24 @@ def test_delegation_needs_remaining_depth(depth: int, action: str, answer: bool)
 
 
 def test_require_anchor_accepts_only_covered_chains() -> None:
-    leaf = chain("/dms/node/peers")
-    require = token("node", "org", "/dms", expires_ns=LATER)
+    leaf = make_chain("/dms/node/peers")
+    require = make_token("node", "org", "/dms", expires_ns=LATER)
     assert anchor_accepts_token(require, leaf)
-    assert not anchor_accepts_token(token("node", "eve", "/dms"), leaf)
-    assert not anchor_accepts_token(token("node", "org", "/public"), leaf)
-    assert not anchor_accepts_token(token("node", "org", "/dms", expires_ns=LATER - 1), leaf)
-    assert not anchor_accepts_token(token("node", "org", "/dms", audience="eve"), leaf)
-    assert anchor_accepts_token(token("node", "org", "/dms", audience="nodeid"), leaf)
-    assert anchor_accepts_token(token("node", "org", "/dms", depth=2), leaf)
-    assert not anchor_accepts_token(token("node", "org", "/dms", depth=1), leaf)
-    assert not anchor_accepts_token(token("node", "org", "/dms", action="invoke"), leaf)
-    assert not anchor_accepts_token(require, token("org", "actor", "/dms", topics=["/t"], action="invoke"))
+    assert not anchor_accepts_token(make_token("node", "eve", "/dms"), leaf)
+    assert not anchor_accepts_token(make_token("node", "org", "/public"), leaf)
+    assert not anchor_accepts_token(make_token("node", "org", "/dms", expires_ns=LATER - 1), leaf)
+    assert not anchor_accepts_token(make_token("node", "org", "/dms", audience="eve"), leaf)
+    assert anchor_accepts_token(make_token("node", "org", "/dms", audience="nodeid"), leaf)
+    assert anchor_accepts_token(make_token("node", "org", "/dms", depth=2), leaf)
+    assert not anchor_accepts_token(make_token("node", "org", "/dms", depth=1), leaf)
+    assert not anchor_accepts_token(make_token("node", "org", "/dms", action="invoke"), leaf)
+    assert not anchor_accepts_token(
+        require, make_token("org", "actor", "/dms", topics=["/t"], action="invoke")
+    )
 
 
 def test_chain_reports_its_issuers_and_root() -> None:
-    leaf = chain()
+    leaf = make_chain()
     assert all(has_issuer_in_chain(leaf, DIDS[name]) for name in ("org", "unit", "bob"))
     assert not has_issuer_in_chain(leaf, DIDS["actor"])
     assert is_root_issuer(leaf, DIDS["org"])
@@ -287,13 +300,13 @@ def test_chain_reports_its_issuers_and_root() -> None:
 
 
 def test_subsumption_compares_topics() -> None:
-    wide = token("org", "unit", "/dms", topics=["/a", "/b"], expires_ns=LATER + SECOND)
-    assert subsumes(wide, token("org", "unit", "/dms/node", topics=["/a"]))
-    assert not subsumes(wide, token("org", "unit", "/dms/node", topics=["/c"]))
-    assert not subsumes(wide, token("org", "unit", "/x"))
-    assert not subsumes(wide, token("org", "bob", "/dms"))
-    assert not subsumes(token("org", "unit", "/dms"), wide)
-    assert not subsumes(token("org", "unit", "/dms", depth=1), token("org", "unit", "/dms"))
+    wide = make_token("org", "unit", "/dms", topics=["/a", "/b"], expires_ns=LATER + SECOND)
+    assert subsumes(wide, make_token("org", "unit", "/dms/node", topics=["/a"]))
+    assert not subsumes(wide, make_token("org", "unit", "/dms/node", topics=["/c"]))
+    assert not subsumes(wide, make_token("org", "unit", "/x"))
+    assert not subsumes(wide, make_token("org", "bob", "/dms"))
+    assert not subsumes(make_token("org", "unit", "/dms"), wide)
+    assert not subsumes(make_token("org", "unit", "/dms", depth=1), make_token("org", "unit", "/dms"))
 
 
 def test_chain_signed_with_ethereum_keys_has_a_size_limit() -> None:

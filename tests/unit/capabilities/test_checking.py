@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.token.rules import access_check
 from capabilities.token.rules.tokens import Token, TokenList
-from tests.support.examples import examples
-from tests.unit.capabilities.people import DIDS, LATER, NOW, SECOND, token
+from tests.support.examples import count_examples
+from tests.unit.capabilities.people import DIDS, LATER, NOW, SECOND, make_token
 
 PATHS = ("/", "/dms", "/dms/node", "/dms/node/peers", "/dms/nodes", "/public")
 NAMES = ("node", "org", "bob", "eve")
@@ -20,7 +20,7 @@ def context(**more: object) -> CapabilityContext:
 
 
 def test_allowed_result_contains_the_granting_token() -> None:
-    held = token("node", "bob", "/dms/node")
+    held = make_token("node", "bob", "/dms/node")
     answer = access_check.check_local_access(context(), DIDS["bob"], "/dms/node/peers", [held], NOW)
     assert answer.allowed
     assert answer.chain == (held,)
@@ -29,9 +29,9 @@ def test_allowed_result_contains_the_granting_token() -> None:
 
 
 def test_denial_names_missing_grant_and_command_to_add_it() -> None:
-    state = context(require=[token("node", "org", "/dms")])
+    state = context(require=[make_token("node", "org", "/dms")])
     answer = access_check.check_local_access(
-        state, DIDS["bob"], "/dms/node", [token("node", "bob", "/public")], NOW
+        state, DIDS["bob"], "/dms/node", [make_token("node", "bob", "/public")], NOW
     )
     assert not answer.allowed
     assert "covers only /public" in answer.why
@@ -46,14 +46,14 @@ def test_denial_names_missing_grant_and_command_to_add_it() -> None:
 
 
 def test_access_check_applies_require_anchors() -> None:
-    elsewhere = context(require=[token("node", "org", "/dms", audience="eve")])
+    elsewhere = context(require=[make_token("node", "org", "/dms", audience="eve")])
     assert not access_check.check_local_access(elsewhere, DIDS["org"], "/dms/node", [], NOW).allowed
 
 
 def test_remote_access_is_certain_only_for_tokens_issued_by_target() -> None:
     state = CapabilityContext(DIDS["bob"])
-    given_to_bob = token("org", "bob", "/dms", audience="node")
-    own = token("unit", "bob", "/dms", chain=token("node", "unit", "/dms"))
+    given_to_bob = make_token("org", "bob", "/dms", audience="node")
+    own = make_token("unit", "bob", "/dms", chain=make_token("node", "unit", "/dms"))
     answer = access_check.check_remote_access(
         state, DIDS["bob"], "/dms/node", DIDS["node"], [given_to_bob, own], NOW
     )
@@ -86,14 +86,14 @@ def test_remote_access_is_certain_only_for_tokens_issued_by_target() -> None:
 
 
 TOKENS = st.builds(
-    lambda giver, taker, path: token(giver, taker, path),
+    lambda giver, taker, path: make_token(giver, taker, path),
     st.sampled_from(NAMES),
     st.sampled_from(NAMES),
     st.sampled_from(PATHS),
 )
 
 
-@settings(max_examples=examples(300), deadline=None)
+@settings(max_examples=count_examples(300), deadline=None)
 @given(
     st.lists(TOKENS, max_size=3),
     st.lists(TOKENS, max_size=2),
@@ -108,12 +108,12 @@ def test_access_check_agrees_with_message_authorization(
     answer = access_check.check_local_access(state, DIDS[who], can, held, NOW)
     inside = decide_access(state, DIDS[who], can, held, NOW).allowed
     # A caller from outside brings a token that they signed themselves.
-    own = TokenList((token(who, "actor", can, action="invoke"),)).encode()
+    own = TokenList((make_token(who, "actor", can, action="invoke"),)).encode()
     outside = state.admit(DIDS[who], DIDS["actor"], DIDS["nodeid"], (can,), own, NOW).allowed
     assert answer.allowed == (inside or (outside and any(anchor.subject == DIDS[who] for anchor in require)))
     assert answer.why
     if not answer.allowed:
         assert answer.missing
         # The first command is a grant by the node, and that is enough.
-        granted = token("node", who, can)
+        granted = make_token("node", who, can)
         assert access_check.check_local_access(state, DIDS[who], can, [*held, granted], NOW).allowed

@@ -10,7 +10,7 @@ import pytest
 from capabilities.anchor.rules.anchors import parse_context
 from capabilities.anchor.rules.context import AccessDecision, CapabilityContext, decide_access
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, chain, signed_by, token
+from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token, sign_as
 
 ASKED = "/dms/node/peers"
 
@@ -25,7 +25,7 @@ def context(**more: object) -> CapabilityContext:
 
 def requiring() -> CapabilityContext:
     """Return a context that accepts what the organisation delegates."""
-    return context(require=[token("node", "org", "/dms", "/public")])
+    return context(require=[make_token("node", "org", "/dms", "/public")])
 
 
 def admitted(state: CapabilityContext, *tokens: Token, asked: str = ASKED, now_ns: int = NOW) -> bool:
@@ -36,7 +36,7 @@ def admitted(state: CapabilityContext, *tokens: Token, asked: str = ASKED, now_n
 
 
 def test_unrelated_parties_are_authorized_through_a_shared_organisation() -> None:
-    state, leaf = requiring(), chain()
+    state, leaf = requiring(), make_chain()
     assert state.consume(DIDS["bob"], blob(leaf), NOW) == (leaf,)
     keys = state.require(DIDS["actor"], DIDS["nodeid"], ["/other", ASKED], NOW)
     assert keys == tuple(link.key for link in leaf.iter_chain())
@@ -60,7 +60,7 @@ def test_unrelated_parties_are_authorized_through_a_shared_organisation() -> Non
 
 @pytest.mark.parametrize("trust", ["root", "own", "require"])
 def test_each_kind_of_trust_anchor_admits_a_token_chain(trust: str) -> None:
-    leaf = chain()
+    leaf = make_chain()
     state = {
         "root": context(roots=[DIDS["org"]]),
         "own": CapabilityContext(DIDS["org"]),
@@ -72,7 +72,7 @@ def test_each_kind_of_trust_anchor_admits_a_token_chain(trust: str) -> None:
 
 def test_token_rooted_at_its_sender_is_stored_but_authorizes_nothing() -> None:
     state = context()
-    own = token("bob", "actor", "/dms", action="invoke")
+    own = make_token("bob", "actor", "/dms", action="invoke")
     assert state.consume(DIDS["bob"], blob(own), NOW) == (own,)
     with pytest.raises(TokenError, match="trusts no issuer"):
         state.require(DIDS["actor"], DIDS["nodeid"], [ASKED], NOW)
@@ -81,18 +81,18 @@ def test_token_rooted_at_its_sender_is_stored_but_authorizes_nothing() -> None:
 
 
 def test_hostile_tokens_are_skipped_and_the_good_one_counts() -> None:
-    state, leaf = requiring(), chain()
+    state, leaf = requiring(), make_chain()
     parent = leaf.chain
     assert parent is not None
     hostile = [
         replace(leaf, signature=bytes(64)),
         replace(leaf, audience=DIDS["eve"]),
-        signed_by("bob", replace(leaf, capabilities=("/dms",))),
-        signed_by("bob", replace(leaf, topics=("/x",))),
-        signed_by("bob", replace(leaf, expires_ns=LATER + 1)),
-        signed_by("bob", replace(leaf, chain=replace(parent, expires_ns=LATER + 9))),
-        token("eve", "actor", "/", action="invoke"),
-        token("org", "actor", "/dms", action="invoke", expires_ns=NOW - 1),
+        sign_as("bob", replace(leaf, capabilities=("/dms",))),
+        sign_as("bob", replace(leaf, topics=("/x",))),
+        sign_as("bob", replace(leaf, expires_ns=LATER + 1)),
+        sign_as("bob", replace(leaf, chain=replace(parent, expires_ns=LATER + 9))),
+        make_token("eve", "actor", "/", action="invoke"),
+        make_token("org", "actor", "/dms", action="invoke", expires_ns=NOW - 1),
     ]
     for bad in hostile:
         assert not admitted(state, bad)
@@ -113,15 +113,15 @@ def test_malformed_token_blob_is_rejected() -> None:
 
 def test_refusal_explains_why_each_token_was_rejected() -> None:
     state = requiring()
-    expired = token("org", "actor", "/dms", action="invoke", expires_ns=NOW - 1)
-    other = token("org", "actor", "/public", action="invoke")
+    expired = make_token("org", "actor", "/dms", action="invoke", expires_ns=NOW - 1)
+    other = make_token("org", "actor", "/public", action="invoke")
     decision = state.admit(DIDS["bob"], DIDS["actor"], DIDS["nodeid"], (ASKED,), blob(expired, other), NOW)
     assert "capability expired" in decision.why
     assert "does not cover" in decision.why
 
 
 def test_a_revocation_takes_effect_at_once() -> None:
-    state, leaf = requiring(), chain()
+    state, leaf = requiring(), make_chain()
     assert admitted(state, leaf)
     state.consume(DIDS["bob"], blob(leaf), NOW)
     parent = leaf.chain
@@ -136,29 +136,29 @@ def test_a_revocation_takes_effect_at_once() -> None:
 
 
 def test_a_revoked_anchor_is_dropped() -> None:
-    anchor = token("node", "org", "/dms")
+    anchor = make_token("node", "org", "/dms")
     state = context(require=[anchor])
-    assert admitted(state, chain())
+    assert admitted(state, make_chain())
     state.add_roots(revoke=[issue_revocation(KEYS["node"], anchor)], now_ns=NOW)
     assert state.list_roots(NOW).require == ()
-    assert not admitted(state, chain())
+    assert not admitted(state, make_chain())
 
 
 def test_anchors_are_added_atomically() -> None:
-    state, good = context(), token("node", "org", "/dms")
+    state, good = context(), make_token("node", "org", "/dms")
     bad = {
         "require": [good, replace(good, signature=bytes(64))],
-        "provide": [token("org", "node", "/dms", expires_ns=NOW - 1)],
+        "provide": [make_token("org", "node", "/dms", expires_ns=NOW - 1)],
         "revoke": [good],
     }
     for kind, tokens in bad.items():
         with pytest.raises(TokenError, match="verify token"):
             state.add_roots(roots=[DIDS["org"]], **{kind: tokens}, now_ns=NOW)
-    forged = signed_by("eve", issue_revocation(KEYS["node"], good))
+    forged = sign_as("eve", issue_revocation(KEYS["node"], good))
     with pytest.raises(TokenError, match="verify token"):
         state.add_roots(revoke=[forged], now_ns=NOW)
     with pytest.raises(TokenError, match="verify token"):
-        state.add_roots(require=[token("node", "org", "/dms", action="invoke")], now_ns=NOW)
+        state.add_roots(require=[make_token("node", "org", "/dms", action="invoke")], now_ns=NOW)
     assert state.list_roots(NOW).document(DIDS["node"]) == {
         "did": {"uri": DIDS["node"]},
         "roots": [],
@@ -170,10 +170,13 @@ def test_anchors_are_added_atomically() -> None:
 
 def test_anchors_are_merged_listed_and_removed() -> None:
     state = context()
-    small, large = token("node", "org", "/dms/node"), token("node", "org", "/dms", expires_ns=LATER + SECOND)
-    topics = token("node", "org", "/dms", topics=["/t"], expires_ns=LATER)
+    small, large = (
+        make_token("node", "org", "/dms/node"),
+        make_token("node", "org", "/dms", expires_ns=LATER + SECOND),
+    )
+    topics = make_token("node", "org", "/dms", topics=["/t"], expires_ns=LATER)
     state.add_roots(roots=[DIDS["org"]], require=[small, topics], now_ns=NOW)
-    state.add_roots(require=[large, large], provide=[token("org", "node", "/dms")], now_ns=NOW)
+    state.add_roots(require=[large, large], provide=[make_token("org", "node", "/dms")], now_ns=NOW)
     listed = state.list_roots(NOW)
     assert listed.roots == frozenset({DIDS["org"]})
     assert listed.require == (topics, large)
@@ -187,7 +190,7 @@ def test_anchors_are_merged_listed_and_removed() -> None:
 def test_sweep_removes_expired_tokens() -> None:
     state = requiring()
     for second in range(3):
-        leaf = token("org", "actor", "/dms", action="invoke", expires_ns=NOW + second * SECOND)
+        leaf = make_token("org", "actor", "/dms", action="invoke", expires_ns=NOW + second * SECOND)
         state.consume(DIDS["org"], blob(leaf), NOW)
     assert state.sweep(NOW + SECOND) == 1
     assert state.sweep(LATER) == 2
@@ -195,8 +198,8 @@ def test_sweep_removes_expired_tokens() -> None:
 
 def test_broadcast_is_admitted_only_for_covered_topic_and_capability() -> None:
     state = requiring()
-    state.add_roots(require=[token("node", "org", "/broadcast", topics=["/nunet"])], now_ns=NOW)
-    leaf = token("org", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
+    state.add_roots(require=[make_token("node", "org", "/broadcast", topics=["/nunet"])], now_ns=NOW)
+    leaf = make_token("org", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
 
     def heard(topic: str, asked: str = "/broadcast/hello") -> bool:
         decision = state.admit_broadcast(DIDS["org"], DIDS["actor"], topic, (asked,), blob(leaf), NOW)
@@ -216,15 +219,15 @@ def test_token_store_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     state = context()
     for subject in ("actor", "eve", "bob"):
         for _ in range(5):
-            state.consume(DIDS["unit"], blob(token("unit", subject, "/x", action="invoke")), NOW)
+            state.consume(DIDS["unit"], blob(make_token("unit", subject, "/x", action="invoke")), NOW)
     assert state.sweep(LATER + 1) == 6
 
 
 def test_saved_context_keeps_its_anchors() -> None:
-    gone = token("node", "bob", "/dms")
-    state = context(roots=[DIDS["org"]], require=[token("node", "org", "/dms")], revoked=["bare key"])
+    gone = make_token("node", "bob", "/dms")
+    state = context(roots=[DIDS["org"]], require=[make_token("node", "org", "/dms")], revoked=["bare key"])
     state.add_roots(
-        revoke=[issue_revocation(KEYS["node"], gone)], provide=[token("org", "node", "/dms")], now_ns=NOW
+        revoke=[issue_revocation(KEYS["node"], gone)], provide=[make_token("org", "node", "/dms")], now_ns=NOW
     )
     saved = state.anchors.document(DIDS["node"])
     did, anchors = parse_context(saved, NOW)
@@ -257,7 +260,7 @@ class TestPermits:
 
     @pytest.mark.parametrize("action", ["delegate", "invoke"])
     def test_own_token_allows_only_its_subject_and_capability(self, action: str) -> None:
-        held = token("node", "bob", "/dms/node", action=action)
+        held = make_token("node", "bob", "/dms/node", action=action)
         decision = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert decision.allowed
         assert decision.token_keys == (held.key,)
@@ -268,7 +271,7 @@ class TestPermits:
         assert not decide_access(context(revoked=[held.key]), DIDS["bob"], ASKED, [held], NOW).allowed
 
     def test_foreign_token_counts_only_if_its_issuer_is_trusted(self) -> None:
-        held = token("org", "bob", "/dms")
+        held = make_token("org", "bob", "/dms")
         assert decide_access(requiring(), DIDS["bob"], ASKED, [held], NOW).allowed
         assert decide_access(context(roots=[DIDS["org"]]), DIDS["bob"], ASKED, [held], NOW).allowed
         refused = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
@@ -277,11 +280,11 @@ class TestPermits:
     @pytest.mark.parametrize(
         ("held", "why"),
         [
-            (token("node", "bob", "/dms", action="broadcast"), "holds no token"),
-            (token("node", "bob", "/dms", audience="eve"), "for use at"),
-            (signed_by("eve", token("node", "bob", "/dms")), "signature"),
-            (token("node", "bob", "/public"), "covers only /public"),
-            (token("node", "bob"), "covers only nothing"),
+            (make_token("node", "bob", "/dms", action="broadcast"), "holds no token"),
+            (make_token("node", "bob", "/dms", audience="eve"), "for use at"),
+            (sign_as("eve", make_token("node", "bob", "/dms")), "signature"),
+            (make_token("node", "bob", "/public"), "covers only /public"),
+            (make_token("node", "bob"), "covers only nothing"),
         ],
     )
     def test_unsuitable_token_is_denied_with_a_reason(self, held: Token, why: str) -> None:
@@ -294,9 +297,9 @@ class TestPermits:
             return decide_access(context(), DIDS["bob"], "/broadcast/status", [held], NOW, topic=topic)
 
         for action in ("delegate", "broadcast"):
-            held = token("node", "bob", "/broadcast", action=action, topics=["/nunet/hello"])
+            held = make_token("node", "bob", "/broadcast", action=action, topics=["/nunet/hello"])
             assert may("/nunet/hello", held).allowed
             assert may("/nunet/hello/more", held).allowed
             assert "for broadcasts on /nunet/hello, not /nunet/status" in may("/nunet/status", held).why
-        assert not may("/t", token("node", "bob", "/broadcast", action="invoke", topics=["/t"])).allowed
-        assert not may("/t", token("node", "bob", "/broadcast", audience="node", topics=["/t"])).allowed
+        assert not may("/t", make_token("node", "bob", "/broadcast", action="invoke", topics=["/t"])).allowed
+        assert not may("/t", make_token("node", "bob", "/broadcast", audience="node", topics=["/t"])).allowed

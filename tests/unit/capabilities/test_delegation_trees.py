@@ -13,7 +13,7 @@ import pytest
 
 from capabilities.token.rules.chains import ChainCache, covered, verify_token
 from capabilities.token.rules.tokens import Token, TokenError
-from tests.unit.capabilities.people import DIDS, NOW, SECOND, token
+from tests.unit.capabilities.people import DIDS, NOW, SECOND, make_token
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +69,7 @@ def grow(draw: random.Random, trunk: list[Grown]) -> Grown:
         topics = tuple(topic for topic in topics if all_within((topic,), parent.token.topics))
         expires_ns = min(expires_ns, parent.token.expires_ns)
         audience = parent.audience or audience
-    made = token(
+    made = make_token(
         giver,
         taker,
         *(paths or ("/public/hello",)),

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from capabilities.key.rules.base58 import b58decode
 from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key, validate_did
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey
-from tests.unit.capabilities.test_keys import vectors
+from tests.unit.capabilities.test_keys import read_vectors
 
 PREFIXES = {
     KeyType.Ed25519: "did:key:z6Mk",
@@ -22,7 +22,7 @@ PREFIXES = {
 @pytest.mark.parametrize("name", ["ed25519-x25519", "secp256k1"])
 def test_did_key_encoding_matches_the_public_test_vectors(name: str) -> None:
     kind = KeyType.Secp256k1 if name == "secp256k1" else KeyType.Ed25519
-    for did, vector in vectors(f"did-key/{name}.json").items():
+    for did, vector in read_vectors(f"did-key/{name}.json").items():
         key = decode_did_key(did)
         assert key.type is kind
         assert encode_did_key(key) == did

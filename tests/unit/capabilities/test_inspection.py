@@ -9,11 +9,11 @@ import pytest
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.inspection import inspect_token_chain
 from capabilities.token.rules.tokens import TokenError, TokenList, issue_revocation, verify_token
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, chain, token
+from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token
 
 
 def test_valid_chain_has_no_errors_at_any_link() -> None:
-    found = inspect_token_chain(chain(), NOW)
+    found = inspect_token_chain(make_chain(), NOW)
     assert [link.position for link in found] == list(range(len(found)))
     assert all(link.document()["holds"] for link in found)
     assert found[-1].token.chain is None
@@ -24,7 +24,7 @@ def test_valid_chain_has_no_errors_at_any_link() -> None:
 
 @pytest.mark.parametrize("field", ["capabilities", "expires_ns", "subject", "depth", "nonce"])
 def test_altered_field_is_reported_at_its_chain_link(field: str) -> None:
-    leaf = chain()
+    leaf = make_chain()
     parent = leaf.chain
     assert parent is not None
     other: object = {
@@ -42,8 +42,8 @@ def test_altered_field_is_reported_at_its_chain_link(field: str) -> None:
 
 
 def test_inspection_reports_every_error() -> None:
-    parent = token("node", "org", "/dms/node", depth=1, expires_ns=NOW - SECOND)
-    child = token("eve", "bob", "/dms", chain=parent)
+    parent = make_token("node", "org", "/dms/node", depth=1, expires_ns=NOW - SECOND)
+    child = make_token("eve", "bob", "/dms", chain=parent)
     found = inspect_token_chain(child, NOW, {parent.key})
     assert len(found[0].faults) == 1
     assert "expires after" in found[0].faults[0]
@@ -51,7 +51,7 @@ def test_inspection_reports_every_error() -> None:
 
 
 def test_revocation_is_valid_without_a_chain() -> None:
-    gone = token("org", "bob", "/dms", expires_ns=NOW - SECOND)
+    gone = make_token("org", "bob", "/dms", expires_ns=NOW - SECOND)
     (found,) = inspect_token_chain(issue_revocation(KEYS["org"], gone), NOW, {gone.key})
     assert not found.faults
 
@@ -61,7 +61,7 @@ def test_every_uint64_expiry_converts_to_datetime() -> None:
 
 
 def test_single_token_and_token_list_are_both_parsed() -> None:
-    leaf = chain()
+    leaf = make_chain()
     assert TokenList.from_token_or_list(leaf.document()).tokens == (leaf,)
     assert TokenList.from_token_or_list(TokenList((leaf, leaf)).document()).tokens == (leaf, leaf)
     assert TokenList.from_token_or_list({}).tokens == ()

@@ -17,12 +17,12 @@ from tests.support.require import require
 LOW_ORDER = bytes([1]) + bytes(31)
 
 
-def vectors(path: str) -> Any:
+def read_vectors(path: str) -> Any:
     return json.loads(Path(require("shared"), "vectors", path).read_text())
 
 
 def test_ed25519_matches_the_rfc_8032_vectors() -> None:
-    for vector in vectors("rfc8032/ed25519.json")["vectors"]:
+    for vector in read_vectors("rfc8032/ed25519.json")["vectors"]:
         key = PrivateKey(KeyType.Ed25519, bytes.fromhex(vector["seed_hex"]))
         message, signature = bytes.fromhex(vector["message_hex"]), bytes.fromhex(vector["signature_hex"])
         assert key.public.raw.hex() == vector["public_hex"]
@@ -32,7 +32,7 @@ def test_ed25519_matches_the_rfc_8032_vectors() -> None:
 
 def test_verification_matches_the_wycheproof_vectors() -> None:
     seen = set()
-    for group in vectors("wycheproof/ed25519_test.json")["testGroups"]:
+    for group in read_vectors("wycheproof/ed25519_test.json")["testGroups"]:
         key = PublicKey(KeyType.Ed25519, bytes.fromhex(group["publicKey"]["pk"]))
         for case in group["tests"]:
             message, signature = bytes.fromhex(case["msg"]), bytes.fromhex(case["sig"])
@@ -49,7 +49,7 @@ def test_low_order_public_key_verifies_no_signature() -> None:
 
 
 def test_peer_ids_match_the_libp2p_vectors() -> None:
-    data = vectors("libp2p-peer-ids/vectors.json")
+    data = read_vectors("libp2p-peer-ids/vectors.json")
     for vector in data["keys"]:
         public, private = (bytes.fromhex(vector[f"{half}_protobuf_hex"]) for half in ("public", "private"))
         if vector["type"] not in ("ed25519", "secp256k1"):

@@ -8,7 +8,7 @@ from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.token.rules.token_format import issue_token
 from capabilities.token.rules.tokens import TokenError, TokenList, verify_token
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, token
+from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_token
 
 SOON = NOW + 30 * SECOND
 
@@ -27,8 +27,8 @@ def test_grant_issues_a_self_signed_delegation() -> None:
 
 
 def test_delegate_issues_one_token_per_covering_anchor() -> None:
-    wide, narrow = token("org", "bob", "/dms", topics=["/t"]), token("unit", "bob", "/dms/node")
-    state = bob(provide=[wide, narrow, token("org", "bob", "/other")])
+    wide, narrow = make_token("org", "bob", "/dms", topics=["/t"]), make_token("unit", "bob", "/dms/node")
+    state = bob(provide=[wide, narrow, make_token("org", "bob", "/other")])
     minted = state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=["/dms/node/x"])
     assert [item.chain for item in minted] == [wide, narrow]
     assert all(item.expires_ns == LATER for item in minted)
@@ -40,7 +40,11 @@ def test_delegate_issues_one_token_per_covering_anchor() -> None:
 
 def test_delegate_refuses_what_no_single_anchor_covers() -> None:
     state = bob(
-        provide=[token("org", "bob", "/a"), token("org", "bob", "/b"), token("org", "bob", "/c", depth=1)]
+        provide=[
+            make_token("org", "bob", "/a"),
+            make_token("org", "bob", "/b"),
+            make_token("org", "bob", "/c", depth=1),
+        ]
     )
     for paths, expires in ((["/a", "/b"], 0), (["/c"], 0), (["/a"], LATER + 1), (["/"], 0)):
         with pytest.raises(TokenError) as caught:
@@ -51,7 +55,7 @@ def test_delegate_refuses_what_no_single_anchor_covers() -> None:
 
 
 def test_self_sign_option_selects_the_parent_tokens() -> None:
-    anchor = token("org", "bob", "/a")
+    anchor = make_token("org", "bob", "/a")
     state = bob(provide=[anchor])
 
     def chains(how: str) -> list[object]:
@@ -71,8 +75,8 @@ def test_self_sign_option_selects_the_parent_tokens() -> None:
 
 def test_request_carries_the_delegation_for_its_reply() -> None:
     """B calls A on the organisation's word; A answers on the delegation that came with the request."""
-    caller = bob(provide=[token("org", "bob", "/dms")])
-    callee = CapabilityContext(DIDS["node"], require=[token("node", "org", "/dms")])
+    caller = bob(provide=[make_token("org", "bob", "/dms")])
+    callee = CapabilityContext(DIDS["node"], require=[make_token("node", "org", "/dms")])
     behavior, reply_to = "/dms/node/peers/ping", "/dms/actor/replyto/7"
     blob = caller.provide(
         KEYS["bob"],
@@ -106,8 +110,10 @@ def test_request_carries_the_delegation_for_its_reply() -> None:
 
 
 def test_broadcast_tokens_authorize_only_their_topic() -> None:
-    sender = bob(provide=[token("org", "bob", "/broadcast", topics=["/nunet"])])
-    hearer = CapabilityContext(DIDS["node"], require=[token("node", "org", "/broadcast", topics=["/nunet"])])
+    sender = bob(provide=[make_token("org", "bob", "/broadcast", topics=["/nunet"])])
+    hearer = CapabilityContext(
+        DIDS["node"], require=[make_token("node", "org", "/broadcast", topics=["/nunet"])]
+    )
     blob = sender.provide_broadcast(
         KEYS["bob"],
         own_id=DIDS["actor"],
@@ -129,8 +135,8 @@ def test_provided_tokens_fit_the_receivers_limit_and_include_the_useful_one(usef
         issue_token(key, action="delegate", subject=DIDS["bob"], capabilities=["/dms"], expires_ns=LATER)
         for key in keys
     ]
-    callee = CapabilityContext(DIDS["node"], require=[token("node", "unit", "/dms")])
-    blob = bob(provide=[*others, token(useful, "bob", "/dms")]).provide(
+    callee = CapabilityContext(DIDS["node"], require=[make_token("node", "unit", "/dms")])
+    blob = bob(provide=[*others, make_token(useful, "bob", "/dms")]).provide(
         KEYS["bob"],
         target_did=DIDS["node"],
         own_id=DIDS["actor"],
@@ -144,7 +150,7 @@ def test_provided_tokens_fit_the_receivers_limit_and_include_the_useful_one(usef
 
 
 def test_broadcast_tokens_fit_the_receivers_limit() -> None:
-    sender = bob(provide=[token("org", "bob", "/broadcast", topics=["/t"]) for _ in range(40)])
+    sender = bob(provide=[make_token("org", "bob", "/broadcast", topics=["/t"]) for _ in range(40)])
     blob = sender.provide_broadcast(
         KEYS["bob"], own_id=DIDS["actor"], topic="/t", expires_ns=SOON, capabilities=["/broadcast"]
     )
@@ -165,5 +171,5 @@ def test_providing_no_capabilities_is_rejected() -> None:
 
 def test_signing_key_must_belong_to_the_context() -> None:
     with pytest.raises(TokenError, match="bad context"):
-        bob().revoke(KEYS["eve"], token("bob", "eve", "/x"))
-    assert bob().revoke(KEYS["bob"], token("bob", "eve", "/x")).action == "revoke"
+        bob().revoke(KEYS["eve"], make_token("bob", "eve", "/x"))
+    assert bob().revoke(KEYS["bob"], make_token("bob", "eve", "/x")).action == "revoke"

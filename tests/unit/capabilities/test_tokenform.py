@@ -18,7 +18,7 @@ from capabilities.token.rules.tokens import (
     issue_token,
     verify_token,
 )
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, chain, token
+from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, make_chain, make_token
 
 JSON_VALUES: st.SearchStrategy[Any] = (
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8) | st.just([]) | st.just({})
@@ -26,7 +26,7 @@ JSON_VALUES: st.SearchStrategy[Any] = (
 
 
 def test_json_keeps_wire_order_and_omits_empty_optional_fields() -> None:
-    bare = token("org", "unit", "/dms", nonce=bytes(12))
+    bare = make_token("org", "unit", "/dms", nonce=bytes(12))
     assert (
         bare.signed_bytes()
         == (
@@ -34,7 +34,7 @@ def test_json_keeps_wire_order_and_omits_empty_optional_fields() -> None:
             f'"aud":{{}},"cap":["/dms"],"nonce":"AAAAAAAAAAAAAAAA","exp":{LATER}}}'
         ).encode()
     )
-    full = token("unit", "bob", "/dms", audience="node", topics=["/t"], depth=2, chain=bare)
+    full = make_token("unit", "bob", "/dms", audience="node", topics=["/t"], depth=2, chain=bare)
     assert list(full.document()["dms"]) == [
         *("act", "iss", "sub", "aud", "topic", "cap", "nonce", "exp", "depth", "chain", "sig")
     ]
@@ -43,7 +43,7 @@ def test_json_keeps_wire_order_and_omits_empty_optional_fields() -> None:
 
 
 def test_null_and_empty_capabilities_differ() -> None:
-    document = token("org", "unit").document()
+    document = make_token("org", "unit").document()
     empty = Token.parse(document)
     document["dms"]["cap"] = None
     null = Token.parse(document)
@@ -57,7 +57,7 @@ def test_null_and_empty_capabilities_differ() -> None:
 
 
 def test_chain_survives_a_round_trip() -> None:
-    leaf = chain()
+    leaf = make_chain()
     again = Token.parse(json.loads(leaf.text()))
     assert again == leaf
     assert again.digest == leaf.digest
@@ -66,7 +66,7 @@ def test_chain_survives_a_round_trip() -> None:
 
 
 def test_token_list_survives_a_round_trip() -> None:
-    both = TokenList((chain(), token("org", "bob", "/x")))
+    both = TokenList((make_chain(), make_token("org", "bob", "/x")))
     assert TokenList.parse(both.encode()) == both
     assert json.loads(both.encode()) == both.document()
     assert TokenList().encode() == b"{}"
@@ -95,7 +95,7 @@ def test_oversized_token_list_is_rejected() -> None:
 
 
 def test_lenient_parsing_keeps_well_formed_tokens() -> None:
-    good = token("org", "unit", "/dms")
+    good = make_token("org", "unit", "/dms")
     blob = f'{{"tok":[{good.text()},{{"ucan":{{}}}},7]}}'.encode()
     kept, faults = TokenList.parse_leniently(blob)
     assert kept == TokenList((good,))
@@ -137,7 +137,7 @@ def test_lenient_parsing_keeps_well_formed_tokens() -> None:
     ],
 )
 def test_malformed_token_is_rejected(member: str, value: object) -> None:
-    document = token("org", "unit", "/dms").document()
+    document = make_token("org", "unit", "/dms").document()
     document["dms"][member] = value
     with pytest.raises(TokenError) as caught:
         Token.parse(document)
@@ -146,12 +146,12 @@ def test_malformed_token_is_rejected(member: str, value: object) -> None:
 
 
 def test_overlong_token_chain_is_rejected() -> None:
-    leaf = token("org", "unit", "/dms")
+    leaf = make_token("org", "unit", "/dms")
     for _ in range(31):
-        leaf = token("org", "unit", "/dms", chain=leaf)
+        leaf = make_token("org", "unit", "/dms", chain=leaf)
     assert Token.parse(leaf.document()) == leaf
     with pytest.raises(TokenError, match="too long"):
-        Token.parse(token("org", "unit", "/dms", chain=leaf).document())
+        Token.parse(make_token("org", "unit", "/dms", chain=leaf).document())
     for links in (100, 1000):
         bomb = b'{"tok":[' + b'{"dms":{"chain":' * links + b"{}" + b"}}" * links + b"]}"
         with pytest.raises(TokenError):
@@ -204,7 +204,7 @@ def test_issuing_rejects_the_same_fields_as_parsing() -> None:
 
 
 def test_only_the_issuer_revokes() -> None:
-    given_away = token("org", "unit", "/dms", audience="node", depth=3)
+    given_away = make_token("org", "unit", "/dms", audience="node", depth=3)
     revocation = issue_revocation(KEYS["org"], given_away)
     assert (revocation.action, revocation.key) == ("revoke", given_away.key)
     assert revocation.expires_ns == given_away.expires_ns

@@ -8,15 +8,15 @@ import pytest
 
 from node.models import Peer
 from node.outside import OUTSIDE
-from tests.unit.deployments.played_site import Provider, known
-from tests.unit.node.doorway import House, house
-from tests.unit.node.other_site import reachable
+from tests.unit.deployments.played_site import FakeProvider, register_provider
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.other_site import make_reachable
 
 
 @pytest.fixture
-def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
+def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
@@ -27,9 +27,9 @@ def release() -> str:
 
 
 @pytest.fixture
-def there(here: House, release: str) -> Iterator[Provider]:
-    provider = Provider()
-    with reachable(provider.other):
-        known(here, provider)
+def there(here: LocalSite, release: str) -> Iterator[FakeProvider]:
+    provider = FakeProvider()
+    with make_reachable(provider.other):
+        register_provider(here, provider)
         Peer.objects.update(version=release)
         yield provider

@@ -57,7 +57,7 @@ def allocate(site: Identity, epoch: int = 1, *, now: datetime | None = None, **m
 
 
 @dataclass
-class Orchestrator:
+class FakeOrchestrator:
     """A site of this release. `wishes` has its wanted instances by name and round."""
 
     site: Identity
@@ -77,7 +77,7 @@ class Orchestrator:
             timezone.now(),
         )
 
-    def wish(self, desired: str, *names: str, number: int = 1, **more: Any) -> Orchestrator:
+    def wish(self, desired: str, *names: str, number: int = 1, **more: Any) -> FakeOrchestrator:
         for name in names:
             known = self.wishes.get(
                 (name, number), {"name": name, "round": number, "peer": self.node.peer_id}
@@ -114,7 +114,7 @@ class Orchestrator:
 
     def stop(self, name: str) -> None:
         self.wish("stop", name).send()
-        world.ended(self.row(name), "stopped", None)
+        world.report_ended(self.row(name), "stopped", None)
         deployment_advance(self.key)
 
     def start(self, name: str, **more: Any) -> None:

@@ -31,8 +31,8 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import upsert_remote_node
 from tests.unit.deployments import world
-from tests.unit.node.doorway import House
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import LocalSite
+from tests.unit.node.other_site import FakeSite
 from workers.tasks import sites
 
 PORTS = {"one": [{"public": 20001, "private": 80, "protocol": "tcp"}]}
@@ -48,7 +48,7 @@ def either_release(request: pytest.FixtureRequest) -> str:
 
 
 @dataclass
-class PlayedJob:
+class FakeJob:
     """What a played provider knows of one ensemble: its instances by name and round."""
 
     epoch: int = 0  # 0 without a commit
@@ -79,14 +79,14 @@ class PlayedJob:
 
 
 @dataclass
-class Provider:
+class FakeProvider:
     """Another site with one node, which bids for everything and does what it is told, unless a test says otherwise.
 
     It answers the messages of every release. A wanted part counts as the step of a whole one that does the same:
     `commit`, `allocate` or `revert`. Any other counts as `part`.
     """
 
-    other: Other = field(default_factory=Other)
+    other: FakeSite = field(default_factory=FakeSite)
     price: str = ""
     coordinates: Coordinates | None = None
     refuses: dict[str, Refusal] = field(default_factory=dict)
@@ -99,7 +99,7 @@ class Provider:
     last: str = ""  # with its answer to this it is gone
     started_at: str = field(default_factory=lambda: timezone.now().isoformat())
     committed: dict[str, Any] = field(default_factory=dict)
-    jobs: defaultdict[str, PlayedJob] = field(default_factory=lambda: defaultdict(PlayedJob))
+    jobs: defaultdict[str, FakeJob] = field(default_factory=lambda: defaultdict(FakeJob))
     prepared: bool = False  # what stands by
     ports: dict[str, list[int]] = field(default_factory=dict)
     default_rights: bool = False
@@ -210,7 +210,7 @@ class Provider:
         } | more
 
 
-def known(here: House, provider: Provider, *paths: str) -> None:
+def register_provider(here: LocalSite, provider: FakeProvider, *paths: str) -> None:
     upsert_peer(provider.other.record(), Peer.Via.JOINED)
     token = provider.other.token(here.node.identity.did, *paths or ["/dms/deployment"])
     Anchor.objects.create(
@@ -222,7 +222,7 @@ def known(here: House, provider: Provider, *paths: str) -> None:
     )
 
 
-def take_work(here: House) -> None:
+def offer_capacity(here: LocalSite) -> None:
     """Let this site's own node have room."""
     Onboarding.objects.create(
         node=here.node, cpu_centicores=200, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
@@ -230,17 +230,17 @@ def take_work(here: House) -> None:
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
 
 
-def submitted(here: House, **root: Any) -> Deployment:
+def submit_deployment(here: LocalSite, **root: Any) -> Deployment:
     tree = {
-        "allocations": {"one": world.allocation("service")},
+        "allocations": {"one": world.make_allocation("service")},
         "nodes": {"n": {"allocations": ["one"], **root.pop("spec", {})}},
     } | root
-    deployment = world.submit(here.node, here.root, tree)
+    deployment = world.submit_ensemble(here.node, here.root, tree)
     deployment_advance(deployment.pk)
     return deployment
 
 
-def bids_in(deployment: Deployment) -> BidRequest:
+def collect_bids(deployment: Deployment) -> BidRequest:
     request = BidRequest.objects.filter(deployment=deployment).latest("pk")
     with pytest.MonkeyPatch.context() as patch:
         # A machine that stands still for a while must not end the round before the played site has answered.
@@ -249,25 +249,25 @@ def bids_in(deployment: Deployment) -> BidRequest:
     return request
 
 
-def steps(deployment: Deployment) -> None:
+def step_parts(deployment: Deployment) -> None:
     for part in Part.objects.filter(deployment=deployment).order_by("pk"):
         sites.step(part.pk)
 
 
-def reports(there: Provider, deployment: Deployment, report: dict[str, Any] | None = None) -> str:
+def deliver_report(there: FakeProvider, deployment: Deployment, report: dict[str, Any] | None = None) -> str:
     """Let the site report; return why its job is not wanted, if it is not."""
     state = JobState.model_validate(report or there.report(deployment.pk))
     gojson.dumps(state.network)  # raises for what a real site could not send
     return receive_job_report(there.other.did, state, timezone.now())
 
 
-def asks(deployment: Deployment) -> None:
+def make_messages_due(deployment: Deployment) -> None:
     """Let the pause before the next message to each site be over."""
     Part.objects.update(next_at=timezone.now())
-    steps(deployment)
+    step_parts(deployment)
 
 
-def silent_for(since: timedelta) -> list[str]:
+def simulate_silence(since: timedelta) -> list[str]:
     """Let the sites not have been heard of for so long, and sweep. Return the deployments that the sweep found."""
     Part.objects.update(heard_at=timezone.now() - since)
     found = sweeps.list_silent_site_deployments(timezone.now())
@@ -276,9 +276,9 @@ def silent_for(since: timedelta) -> list[str]:
     return found
 
 
-def handed_over(deployment: Deployment, name: str) -> Part:
+def hand_over_instance(deployment: Deployment, name: str) -> Part:
     """Put an instance on a further site, as far on as the first. No worker sends its messages; return its part."""
-    other = Other(name="further")
+    other = FakeSite(name="further")
     node = upsert_remote_node(
         upsert_peer(other.record(), Peer.Via.JOINED), other.key.public.peer_id(), other.actor, {}
     )
@@ -294,9 +294,9 @@ def again(deployment: Deployment) -> Deployment:
     return deployment
 
 
-def running(here: House, there: Provider, **more: Any) -> Deployment:
-    deployment = submitted(here, **more)
-    bids_in(deployment)
-    steps(deployment)
+def start_remote_deployment(here: LocalSite, there: FakeProvider, **more: Any) -> Deployment:
+    deployment = submit_deployment(here, **more)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
     return deployment

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @dataclass
-class Site:
+class BehaviorSite:
     node: Node
     admin: Identity
     alice: Identity
@@ -38,23 +38,25 @@ class Site:
 
 
 @pytest.fixture
-def site() -> Site:
+def site() -> BehaviorSite:
     node = world.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
-    return Site(node, *people)
+    return BehaviorSite(node, *people)
 
 
-def deploy(site: Site, who: Identity, **changes: Any) -> str:
-    tree = world.ensemble({"one": world.allocation(**changes)}, metadata={"name": "first", "team": "x"})
+def deploy(site: BehaviorSite, who: Identity, **changes: Any) -> str:
+    tree = world.make_ensemble(
+        {"one": world.make_allocation(**changes)}, metadata={"name": "first", "team": "x"}
+    )
     answer = site.ask(who, "new", Ensemble=tree)
     assert answer["Status"] == "OK"
     return str(answer["EnsembleID"])
 
 
-def test_deployment_is_visible_to_its_owner_and_not_to_other_users(site: Site) -> None:
+def test_deployment_is_visible_to_its_owner_and_not_to_other_users(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "status", ID=pk) == {"Status": "Preparing", "Error": ""}
     assert site.ask(site.admin, "status", ID=pk)["Status"] == "Preparing"
@@ -69,13 +71,13 @@ def test_deployment_is_visible_to_its_owner_and_not_to_other_users(site: Site) -
     assert refused.value.status == 404
 
 
-def test_field_spellings_of_the_reference_dms_are_accepted(site: Site) -> None:
+def test_field_spellings_of_the_reference_dms_are_accepted(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "status", id=pk)["Status"] == "Preparing"
     assert site.ask(site.alice, "list", limit=1, sort_by="name")["Total"] == 1
 
 
-def test_a_deployment_is_found_by_prefix_and_by_name(site: Site) -> None:
+def test_a_deployment_is_found_by_prefix_and_by_name(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     for key in (pk, pk[:8], "first"):
         assert site.ask(site.alice, "info", ID=key)["ID"] == pk
@@ -84,7 +86,7 @@ def test_a_deployment_is_found_by_prefix_and_by_name(site: Site) -> None:
         site.ask(site.alice, "info", ID="first")
 
 
-def test_the_list_is_filtered_sorted_and_paged(site: Site) -> None:
+def test_the_list_is_filtered_sorted_and_paged(site: BehaviorSite) -> None:
     ids = [deploy(site, site.alice) for _ in range(3)]
     Deployment.objects.filter(pk=ids[0]).update(status=states.FAILED)
     assert site.ask(site.alice, "list", Status=["Failed"]) == {"Deployments": {ids[0]: "Failed"}, "Total": 1}
@@ -101,7 +103,7 @@ def test_the_list_is_filtered_sorted_and_paged(site: Site) -> None:
         assert refused.value.hint
 
 
-def test_manifest_lists_orchestrator_allocations_nodes_and_metadata(site: Site) -> None:
+def test_manifest_lists_orchestrator_allocations_nodes_and_metadata(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     deployment_advance(pk)
     manifest = site.ask(site.alice, "manifest", ID=pk)["Manifest"]
@@ -113,7 +115,7 @@ def test_manifest_lists_orchestrator_allocations_nodes_and_metadata(site: Site) 
     assert manifest["metadata"] == {"name": "first", "team": "x"}
 
 
-def test_shutdown_works_before_the_start_and_is_refused_after_the_end(site: Site) -> None:
+def test_shutdown_works_before_the_start_and_is_refused_after_the_end(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     assert site.ask(site.alice, "shutdown", ID=pk) == {"OK": True, "Error": ""}
     assert deployment_advance(pk) == states.COMPLETED
@@ -124,7 +126,7 @@ def test_shutdown_works_before_the_start_and_is_refused_after_the_end(site: Site
     assert sorted(paths) == ["allowed", "refused"]
 
 
-def test_an_invalid_ensemble_names_each_error_and_an_open_placeholder(site: Site) -> None:
+def test_an_invalid_ensemble_names_each_error_and_an_open_placeholder(site: BehaviorSite) -> None:
     with pytest.raises(Refusal) as refused:
         site.ask(site.alice, "new", Ensemble="allocations:\n  a:\n    typ: task\n")
     document = refused.value.to_problem()
@@ -132,11 +134,15 @@ def test_an_invalid_ensemble_names_each_error_and_an_open_placeholder(site: Site
     assert all(error["message"].startswith("line ") for error in document["errors"])
     assert "allocations.a.type" in {error["path"] for error in document["errors"]}
     with pytest.raises(Refusal) as open_mark:
-        site.ask(site.alice, "new", Ensemble=world.ensemble({"a": world.allocation(dns_name="${env:HOME}")}))
+        site.ask(
+            site.alice,
+            "new",
+            Ensemble=world.make_ensemble({"a": world.make_allocation(dns_name="${env:HOME}")}),
+        )
     assert "placeholder" in str(open_mark.value.to_problem()).lower()
 
 
-def test_an_unknown_allocation_is_answered_with_the_known_ones(site: Site) -> None:
+def test_an_unknown_allocation_is_answered_with_the_known_ones(site: BehaviorSite) -> None:
     pk = deploy(site, site.alice)
     deployment_advance(pk)
     with pytest.raises(Refusal) as refused:
@@ -144,8 +150,8 @@ def test_an_unknown_allocation_is_answered_with_the_known_ones(site: Site) -> No
     assert "here.one" in refused.value.hint
 
 
-def test_ineffective_fields_are_reported(site: Site) -> None:
-    tree = world.ensemble({"one": world.allocation(failure_recovery="one_for_one")})
+def test_ineffective_fields_are_reported(site: BehaviorSite) -> None:
+    tree = world.make_ensemble({"one": world.make_allocation(failure_recovery="one_for_one")})
     tree["allocations"]["one"]["resources"]["disk"]["vendor"] = "any"
     pk = site.ask(site.alice, "new", Ensemble=tree)["EnsembleID"]
     events = site.ask(site.alice, "info", ID=pk)["Events"]
@@ -173,9 +179,11 @@ class Chatty:
 
 
 @pytest.mark.timeout(60)  # a copy of the text for each line would take minutes
-def test_long_log_is_truncated_to_its_newest_part(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_log_is_truncated_to_its_newest_part(
+    site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(worker_interfaces.WORKER_INTERFACES, "logs", Chatty())
-    answer = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))
+    answer = site.ask(site.alice, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))
     deployment_advance(answer["EnsembleID"])
     told = site.ask(site.alice, "logs", EnsembleID=answer["EnsembleID"])
     assert len(told["Stdout"]) == behaviors.LOG_TEXT_BYTES

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.django_db
 
 def test_name_resolves_to_the_active_deployment_or_else_the_newest() -> None:
     node, alice, bob = world.make_node(), world.make_owner("alice"), world.make_owner("bob")
-    text = world.ensemble({"one": world.allocation()}, metadata={"name": "hello"})
+    text = world.make_ensemble({"one": world.make_allocation()}, metadata={"name": "hello"})
 
     def submit(owner: Identity) -> str:
         return submit_deployment(node=node, owner=owner, ensemble=text, now=timezone.now()).pk

@@ -28,17 +28,17 @@ from node.peers.behaviors.outgoing import require_known_peer
 from node.peers.services import sending
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import make_service, scene
 from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["scene"]
-JOB = world.ensemble({"job": service() | {"type": "task"}})
+JOB = world.make_ensemble({"job": make_service() | {"type": "task"}})
 
 
 def add_deployment(scene, person, **fields):
-    ensemble = world.ensemble({"web": service()}, **fields)
+    ensemble = world.make_ensemble({"web": make_service()}, **fields)
     scene.key = scene.ask("new", person, Name=NAME, Ensemble=ensemble)["EnsembleID"]
     scene.work()
 

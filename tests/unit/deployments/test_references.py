@@ -34,8 +34,13 @@ from deployments.storage.secret.issued_values import issue_instance_secrets
 from deployments.storage.secret.services import store_secret
 from dmsweb.accounts.roles import get_role
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.chain.test_afterwards import PREPARE, RESULTS, follow, submit
-from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.lifecycle.chain.test_afterwards import (
+    PREPARE,
+    RESULTS,
+    advance_chain,
+    submit_after,
+)
+from tests.unit.deployments.operations.change.conftest import make_service, scene
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +58,7 @@ def get_workload(deployment):
 
 
 class Datasets:
-    allocation = service(files=[{"path": "/data", "dataset": NAME}])
+    allocation = make_service(files=[{"path": "/data", "dataset": NAME}])
 
     def add(self, scene, person):
         dataset = Dataset.objects.create(owner=person, name=NAME, for_site=True)
@@ -68,7 +73,7 @@ class Datasets:
 
 
 class DiskImages:
-    allocation = world.allocation(executor="vm", execution={"type": "vm", "image": NAME})
+    allocation = world.make_allocation(executor="vm", execution={"type": "vm", "image": NAME})
 
     def add(self, scene, person):
         checksum = f"sha256:{make_content(person)}"
@@ -84,7 +89,7 @@ class DiskImages:
 
 
 class Secrets:
-    allocation = service(environment=[f"KEY=${{secret:{NAME}}}"])
+    allocation = make_service(environment=[f"KEY=${{secret:{NAME}}}"])
 
     def add(self, scene, person):
         """Others give alice a secret through a team that has their name."""
@@ -118,7 +123,7 @@ def kind(request):
 
 
 def make_job(kind):
-    return world.ensemble({"job": kind.allocation | {"type": "task"}})
+    return world.make_ensemble({"job": kind.allocation | {"type": "task"}})
 
 
 def set_schedule(scene, kind, name="later"):
@@ -248,12 +253,16 @@ def test_migration_fills_in_the_owners_of_referenced_objects(scene):
         KINDS[name].read(scene, run_schedule(scene, name)[0])
     DATASETS.add(scene, scene.root)
     files = [{"path": "/key", "secret": f"lab/bob/{NAME}"}]
-    scene.run(world.ensemble({"web": service(files=files, more={"keys": [{"type": "ssh", "secret": NAME}]})}))
+    scene.run(
+        world.make_ensemble(
+            {"web": make_service(files=files, more={"keys": [{"type": "ssh", "secret": NAME}]})}
+        )
+    )
     # root's own dataset is withdrawn before the upgrade, and bob's is the only one left.
     scene.ask("schedule/set", scene.root, Name="orphan", Ensemble=make_job(DATASETS), When="0 3 * * *")
     DATASETS.remove(scene.root.datasets.get())
-    follow(scene, submit(scene, "prepare", PREPARE))
-    follow(scene, submit(scene, "train", PREPARE, RESULTS))
+    advance_chain(scene, submit_after(scene, "prepare", PREPARE))
+    advance_chain(scene, submit_after(scene, "train", PREPARE, RESULTS))
 
     def read_references():
         return (

@@ -18,7 +18,7 @@ from deployments.models import Allocation, AllocationTombstone, Deployment, Depl
 from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
 from workers.streams.log.storage import RESULTS, get_logs_root
 
@@ -26,18 +26,18 @@ __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def finished(site: Site, who, days_ago: int = 0) -> Deployment:
-    made = site.ask(who, "new", Ensemble=world.ensemble({"one": world.allocation()}))["EnsembleID"]
+def finished(site: BehaviorSite, who, days_ago: int = 0) -> Deployment:
+    made = site.ask(who, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))["EnsembleID"]
     deployment_advance(made)
     row = Allocation.objects.get(deployment=made)
     assert world.started(row)
-    assert world.ended(row, "completed")
+    assert world.report_ended(row, "completed")
     deployment_advance(made)
     Deployment.objects.filter(pk=made).update(completed_at=timezone.now() - timedelta(days=days_ago))
     return Deployment.objects.get(pk=made)
 
 
-def test_deleted_deployment_is_purged_and_leaves_a_tombstone(site: Site) -> None:
+def test_deleted_deployment_is_purged_and_leaves_a_tombstone(site: BehaviorSite) -> None:
     ended = finished(site, site.alice)
     assert ended.status == "Completed"
     assert site.ask(site.alice, "delete", ID=ended.pk)["OK"]
@@ -54,7 +54,7 @@ def test_deleted_deployment_is_purged_and_leaves_a_tombstone(site: Site) -> None
     assert purge_deleted_deployments(removed.append) == 0
 
 
-def test_purge_waits_until_another_site_has_been_told_to_stop(site: Site) -> None:
+def test_purge_waits_until_another_site_has_been_told_to_stop(site: BehaviorSite) -> None:
     ended = finished(site, site.alice)
     part = Part.objects.create(
         deployment=ended,
@@ -74,7 +74,7 @@ def test_purge_waits_until_another_site_has_been_told_to_stop(site: Site) -> Non
             transaction.set_rollback(True)
 
 
-def test_purge_of_a_guest_job_waits_until_its_site_knows_the_outcome(site: Site) -> None:
+def test_purge_of_a_guest_job_waits_until_its_site_knows_the_outcome(site: BehaviorSite) -> None:
     ended = finished(site, site.alice)
     job = Job.objects.create(deployment=ended, site="did:key:zThere", epoch=1, confirmed_at=timezone.now())
     site.ask(site.alice, "delete", ID=ended.pk)
@@ -87,8 +87,10 @@ def test_purge_of_a_guest_job_waits_until_its_site_knows_the_outcome(site: Site)
             transaction.set_rollback(True)
 
 
-def test_running_or_foreign_deployment_is_not_deleted(site: Site) -> None:
-    made = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))["EnsembleID"]
+def test_running_or_foreign_deployment_is_not_deleted(site: BehaviorSite) -> None:
+    made = site.ask(site.alice, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))[
+        "EnsembleID"
+    ]
     with pytest.raises(Refusal) as runs:
         site.ask(site.alice, "delete", ID=made)
     assert runs.value.code == "deployment_not_ended" and f"./dms stop {made[:8]}" in runs.value.hint
@@ -103,7 +105,7 @@ def test_running_or_foreign_deployment_is_not_deleted(site: Site) -> None:
     assert Deployment.objects.filter(delete_wanted=False).count() == 2
 
 
-def test_prune_deletes_deployments_that_ended_before_the_cutoff(site: Site) -> None:
+def test_prune_deletes_deployments_that_ended_before_the_cutoff(site: BehaviorSite) -> None:
     old, new = finished(site, site.alice, 9), finished(site, site.alice, 1)
     assert site.ask(site.alice, "prune", Before="7d", DryRun=True)["Deployments"] == [old.pk]
     assert visible_to(site.alice).count() == 2
@@ -137,7 +139,7 @@ def test_owner_with_the_most_logs_loses_their_oldest_first() -> None:
     assert select_outputs_to_remove([old, *flood], now=1000, most_s=999, max_bytes=30) == flood[2:]
 
 
-def test_orphaned_log_folders_are_removed(site: Site) -> None:
+def test_orphaned_log_folders_are_removed(site: BehaviorSite) -> None:
     shutil.rmtree(get_logs_root(), ignore_errors=True)  # what tests before this one kept
     ended = finished(site, site.alice)
     for name in (ended.pk, "f" * 64):
@@ -153,7 +155,7 @@ def test_orphaned_log_folders_are_removed(site: Site) -> None:
 
 
 def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 1)
@@ -171,7 +173,9 @@ def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
     assert not (folders[1] / RESULTS).exists()
 
 
-def test_large_results_are_removed_before_any_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_results_are_removed_before_any_log(
+    site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 100)
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)

@@ -24,10 +24,16 @@ from node.logger.rules import spans
 from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.spans import TRACES, carried, keep_current_span
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH, extract_trace_id, sanitize_traceparent
-from tests.support.collector import Collector, Span, collector
+from tests.support.collector import Collector, Span, run_collector
 from tests.support.services import wait_for
-from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
-from tests.unit.node.doorway import House, Sender, content
+from tests.unit.deployments.world import (
+    make_allocation,
+    make_ensemble,
+    make_node,
+    make_owner,
+    submit_ensemble,
+)
+from tests.unit.node.doorway import LocalSite, Sender, parse_reply
 
 signed = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
@@ -35,7 +41,7 @@ PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 @pytest.fixture
 def apm() -> Iterator[Collector]:
-    with collector() as made:
+    with run_collector() as made:
         TRACES.configure(LoggerConfig(apm_url=made.url, interval_s=1))
         yield made
         TRACES.configure(LoggerConfig())
@@ -57,7 +63,7 @@ def sent(apm: Collector) -> list[Span]:
 def submitted() -> Deployment:
     node, owner = make_node(), make_owner()
     with TRACES.span("submission", start=True):
-        return submit(node, owner, ensemble({"one": allocation()}))
+        return submit_ensemble(node, owner, make_ensemble({"one": make_allocation()}))
 
 
 def test_a_sweep_continues_the_trace_and_its_idle_steps_add_nothing(db: None, apm: Collector) -> None:
@@ -108,14 +114,14 @@ def test_following_a_trace_makes_no_query_when_tracing_is_off(db: None, django_a
         assert carried() == ""
 
 
-def deliver(here: House, sender: Sender, path: str, **members: object) -> dict[str, object]:
+def deliver(here: LocalSite, sender: Sender, path: str, **members: object) -> dict[str, object]:
     document = sender.message(here.handle, path, {}).document() | members
-    return content(receive(json.dumps(document).encode()))
+    return parse_reply(receive(json.dumps(document).encode()))
 
 
 @signed
 def test_only_an_allowed_message_with_a_recorded_parent_chooses_the_trace(
-    here: House, apm: Collector
+    here: LocalSite, apm: Collector
 ) -> None:
     known = Sender().trusted()
     assert "not_authorized" in str(deliver(here, Sender(), "/test/who", traceparent=PARENT))
@@ -129,13 +135,13 @@ def test_only_an_allowed_message_with_a_recorded_parent_chooses_the_trace(
 
 
 @signed
-def test_another_site_cannot_switch_traces_on(here: House) -> None:
+def test_another_site_cannot_switch_traces_on(here: LocalSite) -> None:
     with TRACES.span("call", start=True, within=PARENT):
         assert b"traceparent" not in get_local_actor().compose(here.handle, "/test/who", {}).to_json()
 
 
 @signed
-def test_signature_stays_valid_when_the_traceparent_is_dropped(here: House, apm: Collector) -> None:
+def test_signature_stays_valid_when_the_traceparent_is_dropped(here: LocalSite, apm: Collector) -> None:
     with TRACES.span("call", start=True):
         document = json.loads(get_local_actor().compose(here.handle, "/test/who", {}).to_json())
         assert document.pop("traceparent") == carried()

@@ -13,23 +13,23 @@ from deployments.engine.update.changes import start_version_change
 from deployments.lifecycle.version.services import compute_next_version_number, create_version
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
-from tests.support.reports import allocation_prepared, due
+from tests.support.reports import get_due_instance, report_prepared
 from tests.unit.deployments import world
 
 
-def service(
+def make_service(
     version: int = 1, *, cores: float = 0.25, ports: Sequence[int] = (), **more: Any
 ) -> dict[str, Any]:
-    """Return a container's allocation with these public ports, for `tree`."""
+    """Return a container's allocation with these public ports, for `make_service_ensemble`."""
     execution = {"type": "docker", "image": f"web:{version}"}
-    made = world.allocation("service", executor="docker", execution=execution, ports=ports, **more)
+    made = world.make_allocation("service", executor="docker", execution=execution, ports=ports, **more)
     made["resources"]["cpu"] = {"cores": cores}
     return made
 
 
-def tree(**services: dict[str, Any]) -> dict[str, Any]:
+def make_service_ensemble(**services: dict[str, Any]) -> dict[str, Any]:
     """Return an ensemble with these services on one node."""
-    made = world.ensemble(
+    made = world.make_ensemble(
         {name: {key: value for key, value in one.items() if key != "ports"} for name, one in services.items()}
     )
     made["nodes"]["here"]["ports"] = [
@@ -40,7 +40,7 @@ def tree(**services: dict[str, Any]) -> dict[str, Any]:
     return made
 
 
-def changed(row: Deployment, given: dict[str, Any], *, canary: int = 0) -> None:
+def change_ensemble(row: Deployment, given: dict[str, Any], *, canary: int = 0) -> None:
     """Make an ensemble the wanted version."""
     with transaction.atomic():
         deployment = lock_deployment(row.pk)
@@ -52,16 +52,16 @@ def changed(row: Deployment, given: dict[str, Any], *, canary: int = 0) -> None:
         start_version_change(deployment, version, name="alice", now=timezone.now(), canary=canary)
 
 
-def worked(row: Deployment) -> bool:
+def run_worker_step(row: Deployment) -> bool:
     """Do what the workers of this site would do next for a deployment; return whether there was anything."""
     now, done = timezone.now(), False
     for one in row.instances.filter(node__site="").exclude(status__in=ALLOCATION_TERMINAL):
         if one.desired in UNWANTED:
-            done |= world.ended(one, "stopped")
+            done |= world.report_ended(one, "stopped")
         elif one.desired == "standby" and not one.prepared_at:
-            claimed = due(one.pk, now)
+            claimed = get_due_instance(one.pk, now)
             assert claimed is not None
-            allocation_prepared(claimed)
+            report_prepared(claimed)
             done = True
         elif one.execution_id and one.status == "pending":
             done |= world.started(one)
@@ -69,9 +69,9 @@ def worked(row: Deployment) -> bool:
     return done
 
 
-def played(row: Deployment) -> None:
+def run_until_settled(row: Deployment) -> None:
     """Let engine and workers take turns until nothing is left to do."""
     deployment_advance(row.pk)
-    while worked(row):
+    while run_worker_step(row):
         deployment_advance(row.pk)
     row.refresh_from_db()

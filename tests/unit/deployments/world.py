@@ -20,7 +20,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node, Onboarding
-from tests.support.reports import allocation_started
+from tests.support.reports import report_started
 
 GIB = 1 << 30
 COUNTER = itertools.count(1)
@@ -54,7 +54,7 @@ def make_owner(name: str = "alice") -> Identity:
     return Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.USER, name=name)
 
 
-def allocation(kind: str = "task", **changes: Any) -> dict[str, Any]:
+def make_allocation(kind: str = "task", **changes: Any) -> dict[str, Any]:
     """Return the YAML tree of one small allocation."""
     return {
         "type": kind,
@@ -64,12 +64,12 @@ def allocation(kind: str = "task", **changes: Any) -> dict[str, Any]:
     } | changes
 
 
-def ensemble(allocations: dict[str, Any], **root: Any) -> dict[str, Any]:
+def make_ensemble(allocations: dict[str, Any], **root: Any) -> dict[str, Any]:
     """Return an ensemble with all allocations on one node."""
     return {"allocations": allocations, "nodes": {"here": {"allocations": list(allocations)}}} | root
 
 
-def submit(
+def submit_ensemble(
     node: Node, owner: Identity, tree: dict[str, Any], deadline_s: float | None = None, **asked: Any
 ) -> Deployment:
     """Submit it and return its row."""
@@ -81,10 +81,10 @@ def submit(
 def started(row: Allocation) -> bool:
     """Report, as a worker does, that an allocation runs."""
     row = Allocation.objects.select_related("deployment", "owner", "node__identity").get(pk=row.pk)
-    return allocation_started(row, priv_addr="172.20.0.2", started_at=timezone.now())
+    return report_started(row, priv_addr="172.20.0.2", started_at=timezone.now())
 
 
-def ended(row: Allocation, cause: str, exit_code: int | None = 0) -> bool:
+def report_ended(row: Allocation, cause: str, exit_code: int | None = 0) -> bool:
     """Report, as a worker does, how an allocation ended."""
     row = Allocation.objects.select_related("deployment", "owner", "node__identity").get(pk=row.pk)
     return record_allocation_end(row, ExecutionEnd(cause, "as reported", exit_code))

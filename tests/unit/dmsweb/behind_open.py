@@ -44,7 +44,7 @@ class Service:
 
 
 @asynccontextmanager
-async def site_before_a_service(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Service]:
+async def run_site_with_service(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Service]:
     service = Service()
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
     monkeypatch.setattr(WORKER_INTERFACES, "connections", service)
@@ -65,7 +65,7 @@ async def site_before_a_service(monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         await serving
 
 
-async def curl(*arguments: str) -> tuple[int, bytes]:
+async def run_curl(*arguments: str) -> tuple[int, bytes]:
     """Return the exit code and the output of curl, which finds names below localhost by itself."""
     options = ("-s", "-m", "20", "--noproxy", "*", "--globoff", "--path-as-is", "--ipv4")
     process = await asyncio.create_subprocess_exec(

@@ -26,10 +26,10 @@ from dmsweb.database import schema
 from node.machine.rules.hardware import HardwareFacts
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.support.beginnings import begin
+from tests.support.beginnings import load_cached_rows
 from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
-from tests.unit.deployments.world import GIB, allocation, ensemble, make_node, submit
+from tests.unit.deployments.world import GIB, make_allocation, make_ensemble, make_node, submit_ensemble
 from tests.unit.dmsweb.gpu_pc import Pc, PcProbe
 
 PASSWORD = "correct horse battery"
@@ -57,8 +57,10 @@ class People:
 
     def deploy(self, name: str = "bob", **changes: object) -> Deployment:
         """A deployment of the person with one task."""
-        deployment = submit(
-            self.node, self.identity(name), ensemble({"hello": allocation()}, metadata={"name": f"of-{name}"})
+        deployment = submit_ensemble(
+            self.node,
+            self.identity(name),
+            make_ensemble({"hello": make_allocation()}, metadata={"name": f"of-{name}"}),
         )
         if changes.get("status") == "Running":
             changes.setdefault("running_at", timezone.now())
@@ -102,7 +104,7 @@ def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str])
 @pytest.fixture
 def people(db: None) -> People:
     """A node with hardware facts, seen just now, and three accounts."""
-    _, made = begin("people", _people)
+    _, made = load_cached_rows("people", _people)
     made.node.last_seen_at = timezone.now()
     made.node.save(update_fields=["last_seen_at"])
     return made

@@ -12,19 +12,19 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.models import Bid, BidRequest, Deployment, Part
 from node.models import Node, Peer
-from tests.support.rows import instance_row
-from tests.unit.deployments.world import allocation, ensemble, submit
+from tests.support.rows import create_instance_row
+from tests.unit.deployments.world import make_allocation, make_ensemble, submit_ensemble
 
 COST = {"price": 0.0, "rtt": 0.25, "load": 0.5, "speed": 0.0, "promises": 0.0, "balance": 0.1}
 
 
-def site_known(name: str = "lab") -> Peer:
+def create_known_site(name: str = "lab") -> Peer:
     """A site that is known here."""
     did = encode_did_key(PrivateKey.generate().public)
     return Peer.objects.create(did=did, name=name, via=Peer.Via.JOINED, rtt_ms=9.5)
 
 
-def node_of(peer: Peer, name: str = "rack-7") -> Node:
+def create_remote_node(peer: Peer, name: str = "rack-7") -> Node:
     """A node of another site."""
     key = PrivateKey.generate()
     identity = Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.PEER, name=name)
@@ -34,20 +34,20 @@ def node_of(peer: Peer, name: str = "rack-7") -> Node:
 
 
 @dataclass
-class Spread:
+class SpreadDeployment:
     """`front` runs here and `back` on a node of another site, with an edge that was measured; made for bob."""
 
     people: Any
-    peer: Peer = field(default_factory=site_known)
+    peer: Peer = field(default_factory=create_known_site)
 
     def __post_init__(self) -> None:
-        self.node = node_of(self.peer)
-        tree = ensemble(
-            {"web": allocation("service"), "db": allocation("service")}, metadata={"name": "wide"}
+        self.node = create_remote_node(self.peer)
+        tree = make_ensemble(
+            {"web": make_allocation("service"), "db": make_allocation("service")}, metadata={"name": "wide"}
         )
         tree["nodes"] = {"front": {"allocations": ["web"]}, "back": {"allocations": ["db"]}}
         tree["edges"] = [{"edges": ["front", "back"], "rtt": 10}]
-        self.deployment = submit(self.people.node, self.people.identity("bob"), tree)
+        self.deployment = submit_ensemble(self.people.node, self.people.identity("bob"), tree)
         Deployment.objects.filter(pk=self.deployment.pk).update(
             status="Running", running_at=timezone.now(), attempt=2
         )
@@ -82,7 +82,7 @@ class Spread:
         )
         self.bid(self.request, self.node, "back", "won", why={"message": "the least cost of 2 bids"})
         for name, node, part in (("front", here, "web"), ("back", self.node, "db")):
-            instance_row(
+            create_instance_row(
                 self.deployment,
                 node,
                 f"{name}.{part}",

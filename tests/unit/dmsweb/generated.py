@@ -33,7 +33,7 @@ from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 from tests.unit.node.doorway import Sender
-from tests.unit.node.machines import StillProbe
+from tests.unit.node.machines import FixedProbe
 from workers.storage.files.store import BundleStore
 
 
@@ -46,7 +46,7 @@ class Nobody:
     send_envelope = handle = publish = gather = query_host = _unreachable
 
 
-class Probe(StillProbe):
+class Probe(FixedProbe):
     """A machine without a network."""
 
     def interfaces(self) -> list[dict[str, Any]]:
@@ -98,7 +98,7 @@ def _no_repository(did: str, named: Any) -> NoReturn:
 
 
 @contextmanager
-def sealed(folder: Path) -> Iterator[None]:
+def block_outside_access(folder: Path) -> Iterator[None]:
     """Replace every port to the outside. Whatever still looks up a name, connects or starts a program is stopped, and
     fails the test. Workers are woken after a commit, and these tests never commit."""
     tried: list[object] = []
@@ -144,7 +144,7 @@ def sealed(folder: Path) -> Iterator[None]:
     assert tried == [], "a request went past the ports"
 
 
-def content_of(answer: Any) -> bytes:
+def read_body(answer: Any) -> bytes:
     """Return the body of an answer, also of one that streams."""
 
     async def read() -> bytes:
@@ -192,10 +192,10 @@ NAMED: dict[str, dict[str, Any]] = {
     "/notice/": {"id": 1, "name": "hook", "secreturl": "http://127.0.0.1:9/"},
     "/notice/channel/add": {"name": "second"},
 }
-TASK = world.ensemble({"hello": world.allocation()})
+TASK = world.make_ensemble({"hello": world.make_allocation()})
 
 
-def rows_of_every_kind(people: People) -> Rows:
+def create_rows_of_every_kind(people: People) -> Rows:
     """Give the administrator a running and an ended deployment, and the site a row for every list."""
     alice, node, now = people.identity("alice"), people.node, timezone.now()
     later, other = now + timedelta(hours=1), Sender().did
@@ -209,8 +209,10 @@ def rows_of_every_kind(people: People) -> Rows:
         ("/dms/node/deployment/secret/set", {"Name": "data", "Secret": "value"}),
     ):
         invoke(identity=alice, path=path, payload=payload, source="rest")
-    service = world.allocation("service", volumes=["data:/data"])
-    running = world.submit(node, alice, world.ensemble({"hello": service}, metadata={"name": "web"}))
+    service = world.make_allocation("service", volumes=["data:/data"])
+    running = world.submit_ensemble(
+        node, alice, world.make_ensemble({"hello": service}, metadata={"name": "web"})
+    )
     deployment_advance(running.pk)
     work.Deployment.objects.update(status="Running", running_at=now)
     work.Allocation.objects.update(status="running", execution_id="x-1", started_at=now)

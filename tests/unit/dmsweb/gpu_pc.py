@@ -86,17 +86,17 @@ class Pc:
         return deployment_advance(deployment.pk)
 
     def place(self, ensemble, **options):
-        deployment = world.submit(self.node, self.people.identity("alice"), ensemble, **options)
+        deployment = world.submit_ensemble(self.node, self.people.identity("alice"), ensemble, **options)
         self.advance(deployment)
         return deployment
 
 
 def make_job(gpus, kind="task", **execution):
-    main = world.allocation(
+    main = world.make_allocation(
         kind, executor="docker", execution={"type": "docker", "image": "train:1"} | execution
     )
     main["resources"]["gpus"] = gpus
-    return world.ensemble({"main": main})
+    return world.make_ensemble({"main": main})
 
 
 def list_cards(deployment):

@@ -21,7 +21,7 @@ WEB = {"type": "docker", "image": "nginx:1.27"}
 
 
 @dataclass
-class Moved:
+class MovedDeployment:
     """`old` had attempt 1 and used 1 MiB; `new` has attempt 2 and uses 2 MiB."""
 
     people: People
@@ -50,7 +50,7 @@ class Moved:
         return invoke(identity=bob, path=path, payload=payload, node=self.new.node, source="rest").wire()
 
 
-def move(people: People) -> Moved:
+def create_moved_deployment(people: People) -> MovedDeployment:
     """Deploy on one of two further machines, and lose that one."""
     Onboarding.objects.filter(node=people.node).update(cpu_centicores=1)
     for _ in range(2):
@@ -61,12 +61,12 @@ def move(people: People) -> Moved:
         "failure_recovery": "redeploy",
         "ports": [{"public": 18080, "private": 80, "allocation": "web"}],
     }
-    tree = world.ensemble(
-        {"web": world.allocation("service", volumes=[volume], executor="docker", execution=WEB)},
+    tree = world.make_ensemble(
+        {"web": world.make_allocation("service", volumes=[volume], executor="docker", execution=WEB)},
         nodes={"here": node},
         metadata={"name": "shop"},
     )
-    deployment = world.submit(people.node, people.identity("bob"), tree)
+    deployment = world.submit_ensemble(people.node, people.identity("bob"), tree)
     old = _run(deployment, 1)
     long_ago = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s)
     Node.objects.filter(pk=old.node_id).update(last_seen_at=long_ago)
@@ -76,7 +76,7 @@ def move(people: People) -> Moved:
     assert new.node_id != old.node_id
     deployment.refresh_from_db()
     old.refresh_from_db()
-    return Moved(people, deployment, old, new)
+    return MovedDeployment(people, deployment, old, new)
 
 
 def _run(deployment: Deployment, mebibytes: int) -> Allocation:

@@ -14,7 +14,7 @@ from websockets.asyncio.server import ServerConnection, serve
 
 from dmsweb.asgi import application
 from tests.unit.dmsweb.sockets.client import PATIENCE_S
-from tests.unit.dmsweb.sockets.test_exec import Played
+from tests.unit.dmsweb.sockets.test_exec import FakeTerminal
 
 HTTP_PORT, SOCKET_PORT = 80, 81
 Headers = dict[str, str]
@@ -65,7 +65,7 @@ class Connection:
         assert self._task.result() is None
 
 
-class Endless(Played):
+class Endless(FakeTerminal):
     """A terminal that waits for as long as it is open."""
 
     def read(self) -> Any:
@@ -86,7 +86,7 @@ class Behind:
         while query.stream != "stdout" and not stopped():
             time.sleep(0.02)
 
-    def open(self, key: Any, command: Any) -> Played:
+    def open(self, key: Any, command: Any) -> FakeTerminal:
         terminal = Endless()
         terminal.output.put(("stdout", b'{"bytes": 100, "changed": 0}\nfirst'))
         return terminal

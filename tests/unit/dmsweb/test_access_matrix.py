@@ -34,8 +34,8 @@ from dmsweb.asgi import application
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors import invocation
 from node.actors.registry import REGISTRY
-from tests.support.examples import tries_all
-from tests.support.rows import instance_row
+from tests.support.examples import is_full_run
+from tests.support.rows import create_instance_row
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets.client import Socket
@@ -58,7 +58,7 @@ NAMES = {
 
 
 @dataclass
-class Scene:
+class AccessScene:
     """A site with a team's deployment, and a client for each who comes."""
 
     deployment: Deployment
@@ -79,7 +79,7 @@ class Scene:
 
 
 @pytest.fixture
-def scene(people: Any) -> Iterator[Scene]:
+def scene(people: Any) -> Iterator[AccessScene]:
     cache.clear()
     users = {"admin": people.alice, "deployer": people.bob, "stranger": people.charlie}
     for name in ("viewer", "operator"):
@@ -103,10 +103,10 @@ def scene(people: Any) -> Iterator[Scene]:
         )
     # It is the administrator's, shared with the team.
     deployment = people.deploy("alice")
-    allocation = instance_row(deployment, people.node, type="task")
+    allocation = create_instance_row(deployment, people.node, type="task")
     assert str(allocation) == "here.hello"
     ask("/dms/node/deployment/team", ID=deployment.pk, Team="ours/team")
-    made = Scene(deployment, str(people.node.pk))
+    made = AccessScene(deployment, str(people.node.pk))
     made.array = add_array(1, node=people.node, owner=admin).pk
     Array.objects.update(team=Deployment.objects.get().team)
     times = {"when": "0 3 * * *", "next_at": deployment.created_at, "reckoned_at": deployment.created_at}
@@ -129,14 +129,14 @@ def scene(people: Any) -> Iterator[Scene]:
 
 
 @contextmanager
-def undone() -> Iterator[None]:
+def roll_back_changes() -> Iterator[None]:
     """Take back whatever a probe has changed."""
     with transaction.atomic():
         yield
         transaction.set_rollback(True)
 
 
-def routes() -> dict[str, tuple[str, str]]:
+def list_routes() -> dict[str, tuple[str, str]]:
     """Return every method of every route outside the admin: by its entry, the method and the pattern's text."""
     found: dict[str, tuple[str, str]] = {}
 
@@ -147,14 +147,14 @@ def routes() -> dict[str, tuple[str, str]]:
                 walk(pattern.url_patterns, text)
                 continue
             key = text.replace("^", "").replace("/?$", "/").replace("$", "") or START
-            for method in methods(pattern.callback):
+            for method in list_methods(pattern.callback):
                 found[key if method == "GET" else f"{method}:{key}"] = method, text
 
     walk(get_resolver().url_patterns, "")
     return {key: way for key, way in found.items() if not way[1].startswith("admin/")}
 
 
-def methods(view: Any) -> set[str]:
+def list_methods(view: Any) -> set[str]:
     """Return which methods a view takes, but for HEAD and OPTIONS, which tell no more than GET."""
     kind = getattr(view, "cls", None) or getattr(view, "view_class", None)
     if hasattr(view, "actions"):
@@ -172,7 +172,7 @@ def methods(view: Any) -> set[str]:
     return taken - {"HEAD", "OPTIONS"}
 
 
-def path_of(scene: Scene, route: str) -> str:
+def build_path(scene: AccessScene, route: str) -> str:
     """Return an address that the route matches: of the team's deployment or the node where it is about one."""
     known = {
         "deployments": scene.deployment.pk,
@@ -209,7 +209,7 @@ def _value(match: re.Match[str], key: str | None) -> str:
     return fixed.get(name) or key or ("nothing" if name in {"path", "secret", "token", "key"} else "1")
 
 
-def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]) -> bool:
+def refused(scene: AccessScene, who: str, method: str, path: str, body: dict[str, str]) -> bool:
     """Say whether the site refuses: with a status, by asking to log in, or in words after a POST."""
     before = AuditEntry.objects.count()
     client = scene.client(who, path)
@@ -232,7 +232,7 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
 
 
 # When everybody tries everything, one test would take minutes.
-SLICES = 4 if tries_all() else 1
+SLICES = 4 if is_full_run() else 1
 
 
 def tried(expected: str) -> str:
@@ -240,7 +240,7 @@ def tried(expected: str) -> str:
 
     Whoever may more than that role may this, too, and an answer costs most where something is allowed.
     """
-    if tries_all():
+    if is_full_run():
         return "".join(NAMES)
     lowest = next((letter for letter in "vdoA" if letter in expected), "A")
     return "ars" + "vdoA"[: "vdoA".index(lowest) + 1]
@@ -255,21 +255,21 @@ def wrong(found: dict[str, str], expected: dict[str, str]) -> dict[str, str]:
     }
 
 
-def outcome(scene: Scene, method: str, path: str, body: dict[str, str], letters: str) -> str:
+def outcome(scene: AccessScene, method: str, path: str, body: dict[str, str], letters: str) -> str:
     found = ""
     for letter in letters:
         who = NAMES[letter]
-        with undone():
+        with roll_back_changes():
             if not refused(scene, who, method, path, body):
                 found += letter
     return found
 
 
-def behavior_outcome(scene: Scene, path: str, letters: str) -> str:
+def behavior_outcome(scene: AccessScene, path: str, letters: str) -> str:
     found = ""
     for letter in letters:
         who = NAMES[letter]
-        with undone():
+        with roll_back_changes():
             answer = scene.bearers[who].post(
                 f"/api/v1{path}", json.dumps({"NoSuchMember": 1}), content_type="application/json"
             )
@@ -291,14 +291,14 @@ def test_access_matrix_covers_every_behavior() -> None:
 
 @pytest.mark.quick
 def test_access_matrix_covers_every_route() -> None:
-    assert routes().keys() - ROUTES.keys() == set(), "say in ROUTES who may"
-    assert ROUTES.keys() - routes().keys() == set(), "gone"
+    assert list_routes().keys() - ROUTES.keys() == set(), "say in ROUTES who may"
+    assert ROUTES.keys() - list_routes().keys() == set(), "gone"
 
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
 @pytest.mark.parametrize("first", range(SLICES))
-def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene, first: int) -> None:
+def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: AccessScene, first: int) -> None:
     paths = sorted(BEHAVIORS)[first::SLICES]
     found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in paths}
     assert wrong(found, BEHAVIORS) == {}
@@ -307,23 +307,23 @@ def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene, fir
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
 @pytest.mark.parametrize("first", range(SLICES))
-def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene, first: int) -> None:
+def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: AccessScene, first: int) -> None:
     found = {
         key: outcome(
             scene,
             method,
-            path_of(scene, key.removeprefix(f"{method}:")),
+            build_path(scene, key.removeprefix(f"{method}:")),
             BODIES.get(key, {}),
             tried(ROUTES[key]),
         )
-        for key, (method, _) in sorted(routes().items())[first::SLICES]
+        for key, (method, _) in sorted(list_routes().items())[first::SLICES]
     }
     assert wrong(found, ROUTES) == {}
 
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-def test_the_admin_is_for_administrators(scene: Scene) -> None:
+def test_the_admin_is_for_administrators(scene: AccessScene) -> None:
     paths = [f"/{text}" for text in admin_paths()]
     assert len(paths) > 100
     for who in ("anonymous", "viewer", "stranger", "operator", "revoked"):
@@ -350,7 +350,7 @@ def admin_paths() -> list[str]:
 
 
 @pytest.mark.django_db(transaction=True, databases="__all__")
-def test_every_socket_is_opened_or_refused_as_the_roles_say(scene: Scene) -> None:
+def test_every_socket_is_opened_or_refused_as_the_roles_say(scene: AccessScene) -> None:
     declared = {str(pattern.pattern) or "(other)" for pattern in websocket_urlpatterns}
     assert declared == set(SOCKETS), "say in SOCKETS who may"
     paths = {
@@ -370,7 +370,7 @@ def test_every_socket_is_opened_or_refused_as_the_roles_say(scene: Scene) -> Non
     assert found == SOCKETS
 
 
-async def opens(scene: Scene, who: str, path: str) -> bool:
+async def opens(scene: AccessScene, who: str, path: str) -> bool:
     headers = [(b"origin", b"http://localhost")]
     if who == "revoked":
         headers.append((b"authorization", f"Bearer {scene.revoked}".encode()))

@@ -17,7 +17,7 @@ from dmsweb.asgi import application
 from dmsweb.request_threads import ThreadReuseMiddleware
 from node.actors.rules.envelope import Envelope
 from tests.support.services import PATIENCE_S
-from tests.unit.node.doorway import Sender, content, house
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 INVOKE = "/api/v1/actor/invoke"
@@ -25,7 +25,7 @@ INVOKE = "/api/v1/actor/invoke"
 
 @pytest.fixture
 def echo():
-    with house() as here:
+    with create_local_site() as here:
         yield Sender().trusted().message(here.handle, "/test/echo", {"Text": "x"}).to_json()
 
 
@@ -39,7 +39,7 @@ def test_only_envelopes_arrive_without_tls_and_under_a_name_that_is_not_allowed(
     settings.SECURE_SSL_REDIRECT = True
     client = Client(headers={"Host": "192.0.2.9:8765"})
     answer = client.post(INVOKE, echo, content_type="application/json")
-    assert content(Envelope.parse(answer.content)) == {"Text": "x"}
+    assert parse_reply(Envelope.parse(answer.content)) == {"Text": "x"}
     assert client.get(INVOKE, secure=True).status_code == 400
     assert client.post("/login/", secure=True).status_code == 400
 

@@ -13,7 +13,7 @@ from django.core.cache import caches
 
 from capabilities.config.numbers import NUMBERS
 from tests.support.require import ROOT
-from tests.support.services import redis_server, wait_for
+from tests.support.services import run_redis, wait_for
 from tests.unit.dmsweb.conftest import PASSWORD
 
 pytestmark = pytest.mark.slow
@@ -59,7 +59,7 @@ def test_the_backends_of_many_requests_share_a_connection(cache_at, redis_url):
 
 
 def test_a_password_may_have_a_comma(cache_at, tmp_path):
-    with redis_server(tmp_path) as url:
+    with run_redis(tmp_path) as url:
         client = redis.Redis.from_url(url)
         client.config_set("requirepass", "a,b")
         cache = cache_at(url.replace("unix://", "unix://:a,b@"))
@@ -68,7 +68,7 @@ def test_a_password_may_have_a_comma(cache_at, tmp_path):
 
 
 def test_cache_falls_back_to_local_counts_until_redis_is_back(cache_at, tmp_path):
-    with redis_server(tmp_path) as url:
+    with run_redis(tmp_path) as url:
         cache = cache_at(url)
         cache.set("attempts", [1])
         assert cache.add("used-code", True)
@@ -76,13 +76,13 @@ def test_cache_falls_back_to_local_counts_until_redis_is_back(cache_at, tmp_path
     assert not cache.add("used-code", True)
     cache.set_many({"attempts": [1, 2]})
     assert cache.get_many(["attempts"]) == {"attempts": [1, 2]}
-    with redis_server(tmp_path):
+    with run_redis(tmp_path):
         redis.Redis.from_url(url).set(cache.make_key("attempts"), "[7]")
         wait_for(lambda: cache.get("attempts") == [7], what="the cache to use Redis again")
 
 
 def test_a_full_redis_fails_no_write(cache_at, tmp_path):
-    with redis_server(tmp_path) as url:
+    with run_redis(tmp_path) as url:
         redis.Redis.from_url(url).config_set("maxmemory", 1)
         assert [cache_at(url).add("lock", True) for _ in range(2)] == [True, False]
 

@@ -53,7 +53,7 @@ def run(pc, ensemble):
 def fail_card(pc, deployment):
     allocation = deployment.allocations.get(name="main")
     record_gpu_fault(pc.node, allocation.resources.gpus[0], "it has no device file")
-    world.ended(allocation, Cause.GPU_FAILED, None)
+    world.report_ended(allocation, Cause.GPU_FAILED, None)
     return pc.advance(deployment)
 
 
@@ -69,8 +69,8 @@ def test_launch_tries_each_card_once_and_then_blames_the_machine(pc, keep_contai
 
 
 def test_running_job_gets_another_card_beside_its_neighbour(pc):
-    allocations = make_job(1)["allocations"] | {"database": world.allocation("service")}
-    job = run(pc, world.ensemble(allocations))
+    allocations = make_job(1)["allocations"] | {"database": world.make_allocation("service")}
+    job = run(pc, world.make_ensemble(allocations))
     fail_card(pc, job)
     assert list_cards(job) == [1]
     assert job.instances.get(name="database").status == "running"
@@ -82,7 +82,7 @@ def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
     if at_a_later_start:
         request_deployment_stop(workspace, "enough")
         pc.advance(workspace)
-        world.ended(workspace.allocations.get(), Cause.STOPPED)
+        world.report_ended(workspace.allocations.get(), Cause.STOPPED)
         pc.advance(workspace)
         start_ended_deployment(workspace.pk, actor="", name="alice", now=timezone.now())
         pc.advance(workspace)
@@ -126,7 +126,7 @@ def test_job_that_died_of_broken_cuda_waits_and_the_owner_is_shown_the_fix(pc):
     ending = examine_gpus_after(allocation, CRASH)
     assert ending.cause is Cause.GPU_FAILED
     assert "modprobe -r nvidia_uvm" in Notice.objects.get(kind="gpu_faulty").text
-    world.ended(allocation, ending.cause, ending.exit_code)
+    world.report_ended(allocation, ending.cause, ending.exit_code)
     assert pc.advance(job) == "Updating"
     assert "CUDA does not work" in pc.plan(make_job(1))
 

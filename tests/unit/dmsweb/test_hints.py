@@ -19,7 +19,7 @@ from tests.support.spelling import list_misspelled_commands
 
 pytestmark = pytest.mark.slow
 
-ROOMS = ("capabilities", "node", "deployments", "workers", "dmsweb")
+SOURCE_PACKAGES = ("capabilities", "node", "deployments", "workers", "dmsweb")
 HOLE = "{}"  # what a text has filled in
 COMMAND = re.compile(r"\./dms ((?:(?!\./dms )[^;`<\n#|])*)")
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
@@ -38,7 +38,7 @@ OF_ANOTHER = {
 }
 
 
-def texts(path: Path) -> Iterator[str]:
+def extract_texts(path: Path) -> Iterator[str]:
     """Yield every text in a Python file, with a hole where something is filled in."""
     source = path.read_text()
     if not any(mark in source for mark in ("{DMS} ", "sudo dms ", "`dms ", " --")):
@@ -47,12 +47,12 @@ def texts(path: Path) -> Iterator[str]:
     pieces = {id(part) for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
     for node in ast.walk(tree):
         if isinstance(node, ast.JoinedStr):
-            yield "".join(map(piece, node.values))
+            yield "".join(map(render_fstring_part, node.values))
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in pieces:
             yield node.value
 
 
-def piece(part: ast.expr) -> str:
+def render_fstring_part(part: ast.expr) -> str:
     """Return a part of an f-string: the command's name where the code has it, a hole for anything else."""
     if isinstance(part, ast.Constant):
         return str(part.value)
@@ -60,22 +60,22 @@ def piece(part: ast.expr) -> str:
 
 
 @cache
-def said() -> tuple[tuple[str, str], ...]:
+def list_user_texts() -> tuple[tuple[str, str], ...]:
     """Return each text that people may read, with its file."""
-    return tuple(_said())
+    return tuple(_read_user_texts())
 
 
-def _said() -> Iterator[tuple[str, str]]:
-    for room in ROOMS:
+def _read_user_texts() -> Iterator[tuple[str, str]]:
+    for room in SOURCE_PACKAGES:
         for path in sorted(Path(ROOT, room).rglob("*.py")):
             if "migrations" not in path.parts:
-                yield from ((str(path.relative_to(ROOT)), text) for text in texts(path))
+                yield from ((str(path.relative_to(ROOT)), text) for text in extract_texts(path))
     for path in sorted(Path(ROOT, "templates").rglob("*.html")):
         text = re.sub(r"\{%.*?%\}|\{\{.*?\}\}", HOLE, path.read_text())
         yield str(path.relative_to(ROOT)), html.unescape(text)
 
 
-def fault(words: str) -> str:
+def find_command_fault(words: str) -> str:
     """Return what is wrong with a command as it is named, with the sentence that goes on behind it; or nothing."""
     context = click.Context(cli)
     command: click.Command = cli
@@ -116,15 +116,21 @@ def fault(words: str) -> str:
 
 
 def test_every_command_named_in_a_message_exists() -> None:
-    named = {(path, found[1].strip()) for path, text in said() for found in COMMAND.finditer(text)}
+    named = {(path, found[1].strip()) for path, text in list_user_texts() for found in COMMAND.finditer(text)}
     assert len(named) > 150
-    wrong = [f"{path}: ./dms {words}: {reason}" for path, words in sorted(named) if (reason := fault(words))]
+    wrong = [
+        f"{path}: ./dms {words}: {reason}"
+        for path, words in sorted(named)
+        if (reason := find_command_fault(words))
+    ]
     assert not wrong, "\n".join(wrong)
 
 
 def test_every_command_is_spelled_as_the_help_teaches_it() -> None:
     wrong = [
-        f"{path}: {correction}" for path, text in said() for correction in list_misspelled_commands(text)
+        f"{path}: {correction}"
+        for path, text in list_user_texts()
+        for correction in list_misspelled_commands(text)
     ]
     assert not wrong, "\n".join(wrong)
 
@@ -144,15 +150,19 @@ def test_a_misspelled_command_is_found(text: str, corrections: list[str]) -> Non
 
 def test_every_option_named_in_a_hint_belongs_to_its_command() -> None:
     wrong = []
-    for path, text in said():
-        if not path.startswith(ROOMS[:3]) or "./dms" in text or not re.match(r"\w+ .*--[a-z]", text):
+    for path, text in list_user_texts():
+        if (
+            not path.startswith(SOURCE_PACKAGES[:3])
+            or "./dms" in text
+            or not re.match(r"\w+ .*--[a-z]", text)
+        ):
             continue
         for option in OPTION.findall(text.replace("RUN --mount", "")):
             verbs = (OF_ANOTHER[option],) if option in OF_ANOTHER else DEPLOY
             wrong += [
                 f"{path}: {text[:80]!r}: {verb} has no {option}"
                 for verb in verbs
-                if fault(f"{verb} {option}")
+                if find_command_fault(f"{verb} {option}")
             ]
     assert not wrong, "\n".join(wrong)
 
@@ -168,5 +178,5 @@ def test_every_option_named_in_a_hint_belongs_to_its_command() -> None:
     ],
 )
 def test_checker_detects_an_unknown_command_or_option(words: str, why: str) -> None:
-    assert fault(words) == why
+    assert find_command_fault(words) == why
     assert set(DEPLOY) <= set(COMMANDS)

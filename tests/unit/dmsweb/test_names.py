@@ -14,7 +14,7 @@ from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.actors import invocation
 from node.models import Volume
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +34,7 @@ def make(people):
     def made(owner, name, status="Running"):
         row = people.deploy(owner)
         Deployment.objects.filter(pk=row.pk).update(name=name, status=status)
-        instance_row(
+        create_instance_row(
             row,
             people.node,
             "n.a",

@@ -43,7 +43,7 @@ from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.rules import states
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
@@ -125,7 +125,8 @@ def test_max_count_rule_keeps_the_newest_rows_per_parent(monkeypatch: pytest.Mon
 def test_old_ended_deployment_is_deleted_and_its_tombstone_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     node, owner = world.make_node(), world.make_owner()
     old, young, running = (
-        world.submit(node, owner, world.ensemble({"one": world.allocation()})) for _ in range(3)
+        world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
+        for _ in range(3)
     )
     Allocation.objects.filter(deployment=old).update(attempt=1, started_at=START)
     now = timezone.now()
@@ -146,10 +147,14 @@ class Busy:
     def __init__(self) -> None:
         self.node, self.owner = world.make_node(), world.make_owner()
         self.user = User.objects.create_user("bob", password=None)
-        deployment = world.submit(self.node, self.owner, world.ensemble({"one": world.allocation("service")}))
+        deployment = world.submit_ensemble(
+            self.node, self.owner, world.make_ensemble({"one": world.make_allocation("service")})
+        )
         Deployment.objects.filter(pk=deployment.pk).update(status=states.RUNNING)
         self.deployment = deployment
-        self.allocation = deployment.allocations.first() or instance_row(deployment, self.node, "here.one")
+        self.allocation = deployment.allocations.first() or create_instance_row(
+            deployment, self.node, "here.one"
+        )
         self.attempt = 0
         self.before: datetime | None = None
 

@@ -87,7 +87,9 @@ def test_plan_answer_and_pages_warn_of_several_machines(people) -> None:
 
 def test_ensemble_nodes_on_the_same_machine_get_no_warning(people) -> None:
     nodes = {name: {"allocations": [name], "peer": people.node.peer_id} for name in ("one", "two")}
-    text = json.dumps({"allocations": {name: world.allocation("service") for name in nodes}, "nodes": nodes})
+    text = json.dumps(
+        {"allocations": {name: world.make_allocation("service") for name in nodes}, "nodes": nodes}
+    )
     assert ask(people, "plan", text)["warnings"] == []
     key = ask(people, "new", text)["EnsembleID"]
     deployment_advance(key)

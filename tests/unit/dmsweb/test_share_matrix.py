@@ -42,7 +42,7 @@ from node.volume.person_keys import append_person_key
 from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
-from tests.unit.dmsweb.test_access_matrix import Scene, path_of, routes, undone
+from tests.unit.dmsweb.test_access_matrix import AccessScene, build_path, list_routes, roll_back_changes
 from tests.unit.node.doorway import Sender
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
@@ -67,7 +67,7 @@ class Probe:
     json: bool = False
 
 
-class Things:
+class ShareScene:
     """Bob's deployment with all that belongs to it, and charlie, a deployer in bob's team."""
 
     def __init__(self, people: Any) -> None:
@@ -78,8 +78,10 @@ class Things:
             self.ask("alice", "/dms/organisation/member", Organisation="lab", User=name)
             self.ask("alice", "/dms/team/member", Team=TEAM, User=name, Role="deployer")
         bob, node = people.identity("bob"), people.node
-        one = world.allocation("service", volumes=[f"{NAME}:/data"])
-        self.deployment = world.submit(node, bob, world.ensemble({"hello": one}, metadata={"name": NAME}))
+        one = world.make_allocation("service", volumes=[f"{NAME}:/data"])
+        self.deployment = world.submit_ensemble(
+            node, bob, world.make_ensemble({"hello": one}, metadata={"name": NAME})
+        )
         deployment_advance(self.deployment.pk)
         Allocation.objects.update(status="running", execution_id="x-1", executor="vm")
         self.allocation = Allocation.objects.get()
@@ -104,7 +106,7 @@ class Things:
             "versions": str(self.deployment.version_id),
             "open": ensure_web_address(self.allocation, 1).name,
         }
-        self.scene = Scene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
+        self.scene = AccessScene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
         self.ask("bob", "/dms/node/deployment/secret/set", Name=NAME, Secret="value")
         self.clients = {name: self._clients(getattr(people, name)) for name in ("bob", "charlie")}
 
@@ -139,7 +141,7 @@ class Things:
         """Return the answer to the person's probe, and whether the audit log has a refusal of it."""
         client = self.clients[who][probe.path.startswith("/api/")]
         cookies, before = copy.deepcopy(client.cookies), AuditEntry.objects.count()
-        with undone():
+        with roll_back_changes():
             kind = {"content_type": "application/json"} if probe.json else {}
             answer = getattr(client, probe.method.lower())(probe.path, probe.body, **kind)
             told = AuditEntry.objects.order_by("pk")[before:]
@@ -156,7 +158,7 @@ class Things:
         return not (refused or to_login or answer.status_code in (401, 403, 404))
 
 
-def behavior_probes(things: Things) -> dict[str, Probe]:
+def behavior_probes(things: ShareScene) -> dict[str, Probe]:
     """Return a request for each behavior that a deployer may invoke, made from the members that it declares."""
     key, allocation = things.deployment.pk, things.allocation.pk
     values = {
@@ -193,17 +195,17 @@ def behavior_probes(things: Things) -> dict[str, Probe]:
     return found
 
 
-def route_probes(things: Things) -> dict[str, Probe]:
+def route_probes(things: ShareScene) -> dict[str, Probe]:
     """Return a request for each route that a deployer may use, or that names the deployment."""
     found = {}
-    for key, (method, _) in routes().items():
+    for key, (method, _) in list_routes().items():
         route = key.removeprefix(f"{method}:")
         kind = route.removeprefix("api/v1/").split("/")[0]
         names = "<" in route and kind in ("deployments", "allocations", *things.scene.keys)
         if names or (
             method == "GET" and "d" in ROUTES[key] and not route.startswith(("account/2fa", "api/schema"))
         ):
-            path = path_of(things.scene, route).replace("/alice/", "/bob/")
+            path = build_path(things.scene, route).replace("/alice/", "/bob/")
             rest = route.startswith("api/") and method != "GET"
             body = BODIES.get(key, {}) | ({} if rest else {"with": "alice", "to": "bob"})
             found[key] = Probe(method, path, body, names, json=rest)
@@ -211,24 +213,26 @@ def route_probes(things: Things) -> dict[str, Probe]:
 
 
 @pytest.fixture
-def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
+def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> ShareScene:
     for name in ("probe", "logs", "terminals"):
         monkeypatch.setattr(WORKER_INTERFACES, name, None, raising=False)
-    return Things(people)
+    return ShareScene(people)
 
 
-def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(things: Things) -> None:
+def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(things: ShareScene) -> None:
     assert against_the_lines(things, behavior_probes(things)) == {}, "say in SHARED who may"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("shard", range(SHARDS))
-def test_each_relation_can_open_exactly_the_routes_in_the_share_matrix(things: Things, shard: int) -> None:
+def test_each_relation_can_open_exactly_the_routes_in_the_share_matrix(
+    things: ShareScene, shard: int
+) -> None:
     probes = dict(sorted(route_probes(things).items())[shard::SHARDS])
     assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
 
-def test_deploy_form_offers_a_shared_deployment_but_not_its_volume_or_secret(things: Things) -> None:
+def test_deploy_form_offers_a_shared_deployment_but_not_its_volume_or_secret(things: ShareScene) -> None:
     things.deployment.name = "awaited"
     things.deployment.save(update_fields=["name"])
     things.relate("manage")
@@ -241,12 +245,12 @@ def test_deploy_form_offers_a_shared_deployment_but_not_its_volume_or_secret(thi
     assert NAME not in other_form
 
 
-def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[str]]:
+def against_the_lines(things: ShareScene, every: dict[str, Probe]) -> dict[str, set[str]]:
     """Return who gets through with each probe whose line in `SHARED` says otherwise."""
     found = {key: {"owner"} if things.reaches("bob", probe) else set() for key, probe in every.items()}
     probes = {key: probe for key, probe in every.items() if probe.names or found[key]}
     for relation in RELATIONS:
-        with undone():
+        with roll_back_changes():
             things.relate(relation)
             for key, probe in probes.items():
                 if things.reaches("charlie", probe):
@@ -255,7 +259,7 @@ def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[
 
 
 @pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_remote_volume_follows_the_same_share_matrix(things: Things, unnamed: bool) -> None:
+def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)
     Volume.objects.update(node=there, stored_as=append_person_key(NAME, "0" * 16))
@@ -273,11 +277,13 @@ def test_remote_volume_follows_the_same_share_matrix(things: Things, unnamed: bo
     assert against_the_lines(things, probes) == hidden
 
 
-def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: Things) -> None:
+def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: ShareScene) -> None:
     node, bob = things.people.node, things.people.identity("bob")
-    one = world.allocation("service", volumes=[f"{NAME}:/unshared"])
+    one = world.make_allocation("service", volumes=[f"{NAME}:/unshared"])
     placed, waiting = (
-        world.submit(node, bob, world.ensemble({"unshared": one}, metadata={"name": f"unshared{number}"}))
+        world.submit_ensemble(
+            node, bob, world.make_ensemble({"unshared": one}, metadata={"name": f"unshared{number}"})
+        )
         for number in (1, 2)
     )
     deployment_advance(placed.pk)
@@ -303,7 +309,7 @@ def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things
 
 
 @pytest.mark.parametrize("relation", ["stranger", "manage", "team-manage"])
-def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: Things, relation: str) -> None:
+def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: ShareScene, relation: str) -> None:
     row = VmImage.objects.create(owner=things.people.identity("bob"), name=NAME, url="https://a.example/d")
     things.relate(relation)
     probes = [

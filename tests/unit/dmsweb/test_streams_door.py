@@ -23,7 +23,7 @@ from deployments.remote.services.grants import grant_ensemble_access, revoke_ens
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
-from tests.unit.dmsweb.sockets.test_exec import heard, numbers, running, source
+from tests.unit.dmsweb.sockets.test_exec import create_running_instance, numbers, receive_message, source
 
 __all__ = ["numbers", "source"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
@@ -60,10 +60,10 @@ def bytes_of(index: int) -> bytes:
     return random.Random(index).randbytes(60_000)  # noqa: S311 - what does not compress, guards nothing
 
 
-def provided(people) -> tuple[Identity, Allocation]:
+def create_guest_allocation(people) -> tuple[Identity, Allocation]:
     """An allocation that runs here for another site, in its round 2."""
     orchestrator = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
-    row = running(people)
+    row = create_running_instance(people)
     Deployment.objects.filter(pk=row.deployment_id).update(owner=orchestrator, site=orchestrator.did)
     Allocation.objects.filter(pk=row.pk).update(owner=orchestrator)
     Job.objects.create(deployment_id=row.deployment_id, site=orchestrator.did, epoch=2)
@@ -71,7 +71,7 @@ def provided(people) -> tuple[Identity, Allocation]:
     return orchestrator, row
 
 
-def ask(who: Identity, row: Allocation, what: str, **payload: Any) -> Any:
+def ask_allocation(who: Identity, row: Allocation, what: str, **payload: Any) -> Any:
     path = f"/dms/ensemble/{row.deployment_id}/allocation/{what}"
     asked = {"Epoch": 2, "AllocName": "here.hello"} | payload
     return invoke(identity=who, path=path, payload=asked, source="peer", remote_addr="::1").wire()
@@ -79,14 +79,14 @@ def ask(who: Identity, row: Allocation, what: str, **payload: Any) -> Any:
 
 def refused(who: Identity, row: Allocation, what: str, **payload: Any) -> Refusal:
     with pytest.raises(Refusal) as caught:
-        ask(who, row, what, **payload)
+        ask_allocation(who, row, what, **payload)
     return caught.value
 
 
 async def test_only_the_orchestrator_may_invoke_allocation_behaviors(people, source, monkeypatch):
     def check():
         monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(1))
-        who, row = provided(people)
+        who, row = create_guest_allocation(people)
         other = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
         for what in ("logs", "restart", "shutdown", "exec"):
             refusal = refused(other, row, what)
@@ -96,7 +96,7 @@ async def test_only_the_orchestrator_may_invoke_allocation_behaviors(people, sou
         # A right at the ensemble alone makes nobody its orchestrator.
         grant_ensemble_access(other.did, row.deployment_id)
         assert refused(other, row, "logs").code == "not_found"
-        assert ask(who, row, "logs")["EOF"] is True
+        assert ask_allocation(who, row, "logs")["EOF"] is True
         revoke_ensemble_access(who.did, row.deployment_id)
         assert refused(who, row, "logs").code == "not_authorized"
 
@@ -107,17 +107,17 @@ async def test_log_is_split_into_parts_that_fit_a_message(people, monkeypatch):
     def check():
         log = Log(40)
         monkeypatch.setattr(WORKER_INTERFACES, "logs", log)
-        who, row = provided(people)
+        who, row = create_guest_allocation(people)
         found, cursor, end, parts = [], "", False, 0
         while not end:
-            said = ask(who, row, "logs", Cursor=cursor)
+            said = ask_allocation(who, row, "logs", Cursor=cursor)
             assert len(said["Data"]) <= NUMBERS.stream_part_bytes
             found += unpack_log_pieces(said["Data"], 1 << 23)
             cursor, end, parts = said["Cursor"], said["EOF"], parts + 1
         assert found == log.pieces
         assert parts > 4
         assert refused(who, row, "logs", Cursor="7").code == "invalid_request"
-        ask(who, row, "logs", Follow=True, Cursor=cursor)
+        ask_allocation(who, row, "logs", Follow=True, Cursor=cursor)
         assert log.waits[-1] == NUMBERS.stream_wait_s
 
     await sync_to_async(check)()
@@ -125,17 +125,17 @@ async def test_log_is_split_into_parts_that_fit_a_message(people, monkeypatch):
 
 async def test_restart_stop_and_usage_requests_are_executed_and_recorded(people):
     def check():
-        who, row = provided(people)
+        who, row = create_guest_allocation(people)
         AllocationSample.objects.create(allocation=row, at=timezone.now(), cpu_percent=5.0, pids=3)
         AllocationSample.objects.create(allocation=row, at=timezone.now(), cpu_percent=7.0, pids=3)
         path = f"/dms/ensemble/{row.deployment_id}/allocation/stats"
         said = invoke(identity=who, path=path, payload={"Epoch": 2}, source="peer").wire()
         (sample,) = said["Samples"]
         assert (sample["allocation"], sample["cpu_percent"], sample["pids"]) == ("here.hello", 7.0, 3)
-        assert ask(who, row, "restart") == {"OK": True}
+        assert ask_allocation(who, row, "restart") == {"OK": True}
         row.refresh_from_db()
         assert (row.stopping, row.restart_why != "") == (True, True)
-        assert ask(who, row, "shutdown") == {"OK": True}
+        assert ask_allocation(who, row, "shutdown") == {"OK": True}
         row.refresh_from_db()
         assert (row.stopping, row.restart_why) == (True, "")
         noted = AuditEntry.objects.filter(path__endswith="/shutdown", outcome="allowed")
@@ -150,23 +150,23 @@ def socket(path: str) -> Socket:
 
 async def test_exec_ticket_of_a_site_works_once_and_only_while_its_right_lasts(people, source, numbers):
     numbers(exec_recheck_s=0.05)
-    who, row = await sync_to_async(provided)(people)
-    said = await sync_to_async(ask)(who, row, "exec", Command=["sh"])
+    who, row = await sync_to_async(create_guest_allocation)(people)
+    said = await sync_to_async(ask_allocation)(who, row, "exec", Command=["sh"])
     assert said["Path"].startswith("/ws/site/exec/")
     # A person's door takes no ticket of a site's.
     stranger = socket(said["Path"].replace("/site", ""))
     assert not await stranger.connect()
     opened = socket(said["Path"])
     assert await opened.connect()
-    assert "started" in await heard(opened)
+    assert "started" in await receive_message(opened)
     assert not await socket(said["Path"]).connect()
     source.opened[-1].terminal.output.put(("stdout", b"out"))
-    assert await heard(opened) == b"out"
+    assert await receive_message(opened) == b"out"
     await sync_to_async(revoke_ensemble_access)(who.did, row.deployment_id)
-    problem = (await heard(opened))["error"]
+    problem = (await receive_message(opened))["error"]
     assert problem["type"].endswith("not_authorized")
     assert f"/dms/ensemble/{row.deployment_id}/allocation/exec" in problem["detail"]
-    assert await heard(opened) == "closed"
+    assert await receive_message(opened) == "closed"
     await opened.wait(PATIENCE_S)
     session = await sync_to_async(ExecSession.objects.get)()
     assert (session.reason, session.source) == ("not_authorized", "peer")

@@ -99,11 +99,11 @@ def student(people: Any, monkeypatch: pytest.MonkeyPatch) -> Client:
     def deploy(
         name: str, cores: float, kind: str = "task", *, queue: bool = False, **more: Any
     ) -> Allocation | None:
-        size = world.allocation()["resources"] | {"cpu": {"cores": cores}}
-        tree = world.ensemble(
-            {"main": world.allocation(kind, resources=size, **more)}, metadata={"name": name}
+        size = world.make_allocation()["resources"] | {"cpu": {"cores": cores}}
+        tree = world.make_ensemble(
+            {"main": world.make_allocation(kind, resources=size, **more)}, metadata={"name": name}
         )
-        key = world.submit(people.node, bob, tree, queue=queue).pk
+        key = world.submit_ensemble(people.node, bob, tree, queue=queue).pk
         deployment_advance(key)
         if row := Allocation.objects.filter(deployment=key).first():
             assert world.started(row)
@@ -112,7 +112,7 @@ def student(people: Any, monkeypatch: pytest.MonkeyPatch) -> Client:
 
     for name, cause, code in (("done", "completed", 0), ("broken", "exit_code", 2)):
         row = deploy(name, 0.5)
-        assert row is not None and world.ended(row, cause, code)
+        assert row is not None and world.report_ended(row, cause, code)
         deployment_advance(row.deployment_id)
     deploy(
         "notebook", 1.5, "service", volume=[{"type": "local", "src": "notes", "mount_destination": "/notes"}]

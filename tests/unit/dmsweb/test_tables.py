@@ -13,7 +13,7 @@ import pytest
 
 from dmsweb.database import schema
 from dmsweb.home import Home
-from tests.support.services import postgres_cluster, postgres_database
+from tests.support.services import create_postgres_database, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -93,8 +93,8 @@ def test_tables_created_from_models_match_those_of_the_migrations(database: str,
     if database == "sqlite":
         found = describe_both_ways(tmp_path, ("", ""))
     else:
-        with postgres_cluster() as url:
-            found = describe_both_ways(tmp_path, (url, postgres_database(url, "quick")))
+        with run_postgres() as url:
+            found = describe_both_ways(tmp_path, (url, create_postgres_database(url, "quick")))
     assert found[0] == found[1]
     assert len(found[0]["tables"]["default"]) > 50
 

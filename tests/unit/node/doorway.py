@@ -26,7 +26,7 @@ from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.message import Message
 from node.models import Node
-from tests.support.beginnings import begin
+from tests.support.beginnings import load_cached_rows
 
 NS = 1_000_000_000
 DAY_NS = 86_400 * NS
@@ -81,7 +81,7 @@ SLOW = Behavior("/test/slow", Ask, Answer, echo, max_ahead_s=7200.0)
 
 
 @dataclass
-class House:
+class LocalSite:
     """One node and two people."""
 
     node: Node
@@ -96,12 +96,12 @@ class House:
 
 
 @contextmanager
-def house() -> Iterator[House]:
+def create_local_site() -> Iterator[LocalSite]:
     """Make the rows of a node, with nothing cached from another test's database."""
     try:
         with behaviors(ECHO, CHANGE, BREAKS, WHO, HEARD, SLOW):
-            key, (node, root, person) = begin("house", _rows)
-            yield House(node, key, root, person)
+            key, (node, root, person) = load_cached_rows("house", _rows)
+            yield LocalSite(node, key, root, person)
     finally:
         actor.stop_local_actor()
         custody.clear_key_cache()
@@ -159,7 +159,7 @@ class Sender:
         return draft.sign(self.key)
 
 
-def content(reply: Envelope | None) -> dict[str, Any]:
+def parse_reply(reply: Envelope | None) -> dict[str, Any]:
     """Return the JSON document in a reply."""
     assert reply is not None
     assert reply.verify()

@@ -23,7 +23,7 @@ BAD = {"deed": "invalid", "count": 1.7, "worth": -2890.0, "why": "messages that 
 
 
 @dataclass
-class HostSeen:
+class FakeP2pHost:
     """Answers what `workers.p2p.loop.main` answers."""
 
     answers: dict[str, Any] = field(default_factory=dict)
@@ -37,7 +37,7 @@ def did_number(number: int) -> str:
     return encode_did_key(PrivateKey(KeyType.Ed25519, hashlib.sha256(b"site %d" % number).digest()).public)
 
 
-def sites_make(count: int) -> list[Peer]:
+def create_known_sites(count: int) -> list[Peer]:
     """Make `count` known sites."""
     now = timezone.now()
     rows = [
@@ -56,7 +56,7 @@ def sites_make(count: int) -> list[Peer]:
     return Peer.objects.bulk_create(rows)
 
 
-def seen_of(peers: list[Peer]) -> HostSeen:
+def make_fake_host(peers: list[Peer]) -> FakeP2pHost:
     """Return a host that sees `peers`: every eleventh is banned, every thirteenth reached through the first."""
     live, members, scores = {}, {}, {}
     first = decode_did_key(peers[0].did).peer_id()
@@ -88,11 +88,11 @@ def seen_of(peers: list[Peer]) -> HostSeen:
         ["/nunet/status", "rate", 1200],
         ["/nunet/status", "published", 70],
     ]
-    return HostSeen({"peers": live, "members": members, "score": scores, "counts": counts, "dht": []})
+    return FakeP2pHost({"peers": live, "members": members, "score": scores, "counts": counts, "dht": []})
 
 
 @contextmanager
-def host_sees(host: HostSeen) -> Iterator[HostSeen]:
+def install_fake_host(host: FakeP2pHost) -> Iterator[FakeP2pHost]:
     """Have the site's host be `host`, and up."""
     kept = OUTSIDE.network
     OUTSIDE.network = host  # type: ignore[assignment]

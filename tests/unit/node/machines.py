@@ -20,7 +20,7 @@ FACTS = HardwareFacts(
 )
 
 
-def usage(**changes: Any) -> MachineUsage:
+def make_usage(**changes: Any) -> MachineUsage:
     """Return the use of an idle machine, with changes."""
     values: dict[str, Any] = {
         "cpu_percent": 0.0,
@@ -35,11 +35,11 @@ def usage(**changes: Any) -> MachineUsage:
     return MachineUsage(**values | changes)
 
 
-class StillProbe:
+class FixedProbe:
     """Reports a fixed machine. Stands in only where the test is about decisions and not about measuring."""
 
     def __init__(self, now: MachineUsage | None = None, busy: frozenset[int] = frozenset()) -> None:
-        self.now = now or usage()
+        self.now = now or make_usage()
         self.busy = busy
 
     def hardware(self) -> dict[str, Any]:

@@ -23,7 +23,7 @@ ADDRESS = "http://127.0.0.1:7"
 
 
 @dataclass
-class Other:
+class FakeSite:
     """`answer` gets each envelope and returns the payload of the reply, or raises what the door would."""
 
     answer: Callable[[Envelope], Any] = lambda envelope: {}
@@ -73,7 +73,7 @@ class Other:
 
 
 @contextmanager
-def reachable(other: Other) -> Iterator[Other]:
+def make_reachable(other: FakeSite) -> Iterator[FakeSite]:
     """Put `other` behind every http address."""
     kept = OUTSIDE.transports
     OUTSIDE.transports = {**kept, "https": other, "libp2p": other}

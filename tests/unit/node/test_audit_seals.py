@@ -18,15 +18,15 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, AuditSeal
 from capabilities.rules.refusal import Refusal
 from capabilities.services import record_audit_entry
-from tests.unit.node.doorway import House, house
+from tests.unit.node.doorway import LocalSite, create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DAY = timedelta(days=1)
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         AuditEntry.objects.all().delete()
         yield made
 
@@ -48,7 +48,7 @@ def sealed(*counts: int) -> list[list[int]]:
     return made
 
 
-def test_audit_entries_are_sealed_once_and_verify(here: House) -> None:
+def test_audit_entries_are_sealed_once_and_verify(here: LocalSite) -> None:
     assert seals.verify_audit_log().faults == ()
     sealed(3, 1)
     assert seals.seal_pending_entries() == 0
@@ -63,7 +63,7 @@ def test_audit_entries_are_sealed_once_and_verify(here: House) -> None:
     assert AuditSeal.objects.get(number=3).previous == verdict.head
 
 
-def test_many_entries_are_sealed_in_batches(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_entries_are_sealed_in_batches(here: LocalSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(seals, "NUMBERS", NUMBERS.__class__(audit_seal_entries=4))
     write(10)
     assert seals.seal_pending_entries() == 10
@@ -80,7 +80,9 @@ CHANGES = ("actor", "path", "outcome", "reason", "source", "remote_addr", "reque
     batch=st.integers(0, 2),
     place=st.integers(0, 2),
 )
-def test_verification_detects_every_single_tampering(here: House, what: str, batch: int, place: int) -> None:
+def test_verification_detects_every_single_tampering(
+    here: LocalSite, what: str, batch: int, place: int
+) -> None:
     AuditEntry.objects.all().delete()
     AuditSeal.objects.all().delete()
     made = sealed(3, 3, 3)
@@ -127,7 +129,7 @@ def test_verification_detects_every_single_tampering(here: House, what: str, bat
         assert {(fault.seal, fault.entry) for fault in verdict.faults} >= {(number, key)}
 
 
-def test_entries_removed_by_retention_do_not_fail_verification(here: House) -> None:
+def test_entries_removed_by_retention_do_not_fail_verification(here: LocalSite) -> None:
     old = timezone.now() - timedelta(seconds=NUMBERS.audit_kept_s) - DAY
     write(4)
     AuditEntry.objects.update(at=old)
@@ -147,7 +149,7 @@ def test_entries_removed_by_retention_do_not_fail_verification(here: House) -> N
     assert "missing" in seals.verify_audit_log().faults[0].what
 
 
-def test_audit_log_can_be_filtered(here: House) -> None:
+def test_audit_log_can_be_filtered(here: LocalSite) -> None:
     write(2, "/test/a")
     write(1, "/test/a/b")
     write(1, "/test/ab")

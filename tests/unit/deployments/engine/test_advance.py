@@ -23,7 +23,7 @@ from deployments.rules import states
 from node.machine.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -39,7 +39,7 @@ def shut_down(deployment: Deployment) -> None:
 
 def test_task_passes_through_all_statuses_to_completed() -> None:
     node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
+    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
     assert row.execution_id
@@ -49,7 +49,7 @@ def test_task_passes_through_all_statuses_to_completed() -> None:
     assert world.started(row)
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert world.ended(row, "completed")
+    assert world.report_ended(row, "completed")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     assert list_status_changes(deployment) == [
         "Preparing",
@@ -66,8 +66,8 @@ def test_local_placement_enqueues_only_the_sync_task(
 ) -> None:
     sent: list[str] = []
     monkeypatch.setattr("node.wake.enqueue_now", lambda task, *_, **__: sent.append(task))
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
     )
     with django_capture_on_commit_callbacks(execute=True):
         deployment_advance(deployment.pk)
@@ -76,9 +76,11 @@ def test_local_placement_enqueues_only_the_sync_task(
 
 def start_migration() -> Deployment:
     """A service that waits until a task before it has completed, which runs now."""
-    first = world.allocation(ready_when="completed")
-    tree = world.ensemble({"migrate": first, "web": world.allocation("service", depends_on=["migrate"])})
-    deployment = world.submit(world.make_node(), world.make_owner(), tree)
+    first = world.make_allocation(ready_when="completed")
+    tree = world.make_ensemble(
+        {"migrate": first, "web": world.make_allocation("service", depends_on=["migrate"])}
+    )
+    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
     deployment_advance(deployment.pk)
     assert world.started(deployment.allocations.get(name="migrate"))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -97,7 +99,7 @@ def test_dependent_starts_after_its_task_completes() -> None:
         _build_step_notes({}, [], list(late.allocations.all()), 2)["Provisioning"]
         == "until migrate has completed"
     )
-    assert world.ended(deployment.allocations.get(name="migrate"), "completed")
+    assert world.report_ended(deployment.allocations.get(name="migrate"), "completed")
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     web = deployment.allocations.get(name="web")
     assert web.execution_id
@@ -111,7 +113,7 @@ def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
     migrate = deployment.allocations.get(name="migrate")
     if cause == "stopped":
         Allocation.objects.filter(pk=migrate.pk).update(desired="stop")
-    assert world.ended(migrate, cause, 1)
+    assert world.report_ended(migrate, cause, 1)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     expected_reasons = {
@@ -125,10 +127,10 @@ def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
 
 def test_dependent_starts_after_the_previous_level() -> None:
     node, owner = world.make_node(), world.make_owner()
-    tree = world.ensemble(
-        {"web": world.allocation("service"), "client": world.allocation(depends_on=["web"])}
+    tree = world.make_ensemble(
+        {"web": world.make_allocation("service"), "client": world.make_allocation(depends_on=["web"])}
     )
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     web, client = deployment.allocations.get(name="web"), deployment.allocations.get(name="client")
     assert web.execution_id
@@ -143,10 +145,10 @@ def test_dependent_starts_after_the_previous_level() -> None:
 
 def test_refused_bid_reports_needed_and_available_resources() -> None:
     node, owner = world.make_node(), world.make_owner()
-    big = world.allocation(
+    big = world.make_allocation(
         resources={"cpu": {"cores": 64}, "ram": {"size": 900}, "disk": {"size": 1}}, executor="process"
     )
-    deployment = world.submit(node, owner, world.ensemble({"big": big}))
+    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"big": big}))
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert {"cpu", "ram"} <= {reason["check"] for reason in deployment.reasons}
@@ -157,12 +159,12 @@ def test_refused_bid_reports_needed_and_available_resources() -> None:
 
 def test_nodes_of_one_ensemble_must_fit_together() -> None:
     node, owner = world.make_node(), world.make_owner()
-    large = world.allocation(resources={"cpu": {"cores": 1.5}, "ram": {"size": 1}, "disk": {"size": 1}})
+    large = world.make_allocation(resources={"cpu": {"cores": 1.5}, "ram": {"size": 1}, "disk": {"size": 1}})
     tree = {
         "allocations": {"one": large, "two": large},
         "nodes": {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}},
     }
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     assert deployment_advance(deployment.pk) == states.FAILED
     # It bids for either of them, and says why not for both.
     assert set(Bid.objects.values_list("verdict", flat=True)) == {Bid.Verdict.OFFERED}
@@ -175,16 +177,18 @@ def test_nodes_of_one_ensemble_must_fit_together() -> None:
 
 def test_failed_start_stops_other_allocations_and_fails_the_deployment() -> None:
     node, owner = world.make_node(), world.make_owner()
-    tree = world.ensemble({"good": world.allocation("service"), "bad": world.allocation("service")})
-    deployment = world.submit(node, owner, tree)
+    tree = world.make_ensemble(
+        {"good": world.make_allocation("service"), "bad": world.make_allocation("service")}
+    )
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     good, bad = deployment.allocations.get(name="good"), deployment.allocations.get(name="bad")
     world.started(good)
-    world.ended(bad, "image_missing", None)
+    world.report_ended(bad, "image_missing", None)
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     good.refresh_from_db()
     assert good.stopping
-    world.ended(good, "stopped", None)
+    world.report_ended(good, "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "image missing" in deployment.reason
@@ -193,12 +197,14 @@ def test_failed_start_stops_other_allocations_and_fails_the_deployment() -> None
 
 def test_a_service_that_exits_by_itself_has_failed() -> None:
     node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit(node, owner, world.ensemble({"web": world.allocation("service")}))
+    deployment = world.submit_ensemble(
+        node, owner, world.make_ensemble({"web": world.make_allocation("service")})
+    )
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     world.started(row)
     deployment_advance(deployment.pk)
-    world.ended(row, "completed")
+    world.report_ended(row, "completed")
     assert deployment_advance(deployment.pk) == states.FAILED
     row.refresh_from_db()
     assert (row.status, row.reason) == (Allocation.Status.FAILED, "exited")
@@ -206,11 +212,13 @@ def test_a_service_that_exits_by_itself_has_failed() -> None:
 
 def test_launch_fails_at_its_deadline() -> None:
     node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}), deadline_s=5)
+    deployment = world.submit_ensemble(
+        node, owner, world.make_ensemble({"one": world.make_allocation()}), deadline_s=5
+    )
     deployment_advance(deployment.pk)
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    world.ended(deployment.allocations.get(), "stopped", None)
+    world.report_ended(deployment.allocations.get(), "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "deadline" in deployment.reason
@@ -223,9 +231,9 @@ def test_stop_or_deadline_releases_all_reservations_in_each_phase(
 ) -> None:
     node, owner = world.make_node(), world.make_owner()
     docker = {"type": "docker", "image": "alpine:3"}
-    tree = world.ensemble({"one": world.allocation("service", executor="docker", execution=docker)})
+    tree = world.make_ensemble({"one": world.make_allocation("service", executor="docker", execution=docker)})
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     if phase == states.COMMITTING:
         with monkeypatch.context() as patch:
             patch.setattr("deployments.engine.advance.STEPS_MAX", 2)  # as if it waited for another site
@@ -256,14 +264,18 @@ def test_stop_or_deadline_releases_all_reservations_in_each_phase(
 def test_invalid_and_forbidden_ensembles_are_refused_without_creating_a_deployment() -> None:
     node, owner = world.make_node(), world.make_owner()
     with pytest.raises(Refusal) as invalid:
-        world.submit(node, owner, world.ensemble({"one": world.allocation(type=None)}))
+        world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(type=None)}))
     assert invalid.value.code == "invalid_ensemble"
-    evil = world.allocation(executor="docker", execution={"type": "docker", "image": "x", "privileged": True})
+    evil = world.make_allocation(
+        executor="docker", execution={"type": "docker", "image": "x", "privileged": True}
+    )
     with pytest.raises(Refusal) as forbidden:
-        world.submit(node, owner, world.ensemble({"evil": evil}))
+        world.submit_ensemble(node, owner, world.make_ensemble({"evil": evil}))
     assert forbidden.value.code == "confinement"
     with pytest.raises(Refusal) as late:
-        world.submit(node, owner, world.ensemble({"one": world.allocation()}), deadline_s=-1)
+        world.submit_ensemble(
+            node, owner, world.make_ensemble({"one": world.make_allocation()}), deadline_s=-1
+        )
     assert late.value.code == "deadline_out_of_range"
     assert not Deployment.objects.exists()
 
@@ -280,7 +292,9 @@ SHAPES = st.lists(st.sampled_from(["task", "service"]), min_size=1, max_size=3)
 
 
 @settings(
-    max_examples=examples(60), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=count_examples(60),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(SHAPES, st.booleans(), STEPS)
 def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained: bool, steps) -> None:
@@ -288,9 +302,9 @@ def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained:
     tree = {}
     for number, kind in enumerate(shapes):
         after = [f"a{number - 1}"] if chained and number else []
-        tree[f"a{number}"] = world.allocation(kind, depends_on=after)
-    document = world.ensemble(tree)
-    deployment = world.submit(node, owner, document)
+        tree[f"a{number}"] = world.make_allocation(kind, depends_on=after)
+    document = world.make_ensemble(tree)
+    deployment = world.submit_ensemble(node, owner, document)
     for step, index, cause in steps:
         apply_step(deployment, step, index, cause)
     shut_down(deployment)
@@ -299,7 +313,7 @@ def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained:
         if status in states.TERMINAL:
             break
         for row in deployment.allocations.filter(desired="stop"):
-            world.ended(row, "stopped", None)
+            world.report_ended(row, "stopped", None)
     deployment.refresh_from_db()
     assert deployment.status in states.TERMINAL
     moves = list_status_changes(deployment)
@@ -318,7 +332,7 @@ def apply_step(deployment: Deployment, step: str, index: int, cause: str) -> Non
     elif step == "start" and row is not None and bool(row.execution_id):
         world.started(row)
     elif step == "end" and row is not None and row.status == Allocation.Status.RUNNING:
-        world.ended(row, cause, 1)
+        world.report_ended(row, cause, 1)
     elif step == "shutdown":
         shut_down(deployment)
     elif step == "deadline":
@@ -329,7 +343,9 @@ def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
     node, owner = world.make_node(), world.make_owner()
 
     def ended(kind: str, started: bool, cause: str = "") -> str:
-        deployment = world.submit(node, owner, world.ensemble({"one": world.allocation(kind)}))
+        deployment = world.submit_ensemble(
+            node, owner, world.make_ensemble({"one": world.make_allocation(kind)})
+        )
         deployment_advance(deployment.pk)
         row = deployment.allocations.get()
         if started:
@@ -338,7 +354,7 @@ def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
         if not cause:
             shut_down(deployment)
             deployment_advance(deployment.pk)
-        world.ended(row, cause or "stopped")
+        world.report_ended(row, cause or "stopped")
         deployment_advance(deployment.pk)
         return Deployment.objects.get(pk=deployment.pk).outcome
 
@@ -350,8 +366,11 @@ def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
 
 def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
     node = world.make_node()
-    tree = {"first": world.allocation("service"), "later": world.allocation("service", depends_on=["first"])}
-    deployment = world.submit(node, world.make_owner(), world.ensemble(tree))
+    tree = {
+        "first": world.make_allocation("service"),
+        "later": world.make_allocation("service", depends_on=["first"]),
+    }
+    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble(tree))
     assert list_advanceable_deployments(node, timezone.now()) == [deployment.pk]
     deployment_advance(deployment.pk)
     assert list_advanceable_deployments(node, timezone.now()) == [
@@ -362,7 +381,9 @@ def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
     assert list_advanceable_deployments(node, timezone.now()) == [
         deployment.pk
     ]  # the end of the first one would concern it
-    alone = world.submit(node, world.make_owner("bob"), world.ensemble({"one": world.allocation("service")}))
+    alone = world.submit_ensemble(
+        node, world.make_owner("bob"), world.make_ensemble({"one": world.make_allocation("service")})
+    )
     deployment_advance(alone.pk)
     assert alone.pk not in list_advanceable_deployments(node, timezone.now())
     Deployment.objects.filter(pk=alone.pk).update(deadline_at=timezone.now())
@@ -371,7 +392,9 @@ def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
 
 def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> None:
     node = world.make_node()
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation("service")}))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation("service")})
+    )
     # Building queries is most of what a site does for a deployment, and decides how many it starts in a second.
     with django_assert_max_num_queries(48):
         assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -383,8 +406,8 @@ def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> No
 
 @pytest.mark.django_db(transaction=True)
 def test_the_machine_is_measured_outside_of_the_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
     )
     in_transaction: list[bool] = []
 

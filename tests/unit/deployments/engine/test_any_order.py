@@ -31,7 +31,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status, UpdateState
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
-from tests.support.examples import search_length, search_seed
+from tests.support.examples import get_search_length, get_search_seed
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import NODES, REPLICAS, Network, Step, wanted
 
@@ -468,8 +468,8 @@ def _log_step(step: Step) -> None:
     [
         pytest.param(20, 20261227, id="20"),
         pytest.param(
-            search_length(1_000),
-            search_seed(),
+            get_search_length(1_000),
+            get_search_seed(),
             id="search",
             marks=[pytest.mark.long, pytest.mark.timeout(1_800)],
         ),

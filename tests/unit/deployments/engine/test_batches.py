@@ -41,9 +41,11 @@ def submit_deployments(node, cores, kind="task", **options) -> list[str]:
     owner, keys = world.make_owner(), []
     for core_count in cores:
         size = {"cpu": {"cores": core_count}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-        allocation = world.allocation(kind, resources=size)
+        allocation = world.make_allocation(kind, resources=size)
         keys.append(
-            world.submit(node, owner, world.ensemble({"one": allocation, "two": allocation}), **options).pk
+            world.submit_ensemble(
+                node, owner, world.make_ensemble({"one": allocation, "two": allocation}), **options
+            ).pk
         )
     return keys
 
@@ -141,5 +143,5 @@ def test_sweep_finds_a_failed_service_after_a_lost_wakeup(node):
     report_started(Allocation.objects.all())
     deployment_advance(key)
     assert list_advanceable_deployments(node, timezone.now()) == []
-    world.ended(Allocation.objects.first(), "exit_code", 1)
+    world.report_ended(Allocation.objects.first(), "exit_code", 1)
     assert list_advanceable_deployments(node, timezone.now()) == [key]

@@ -14,19 +14,19 @@ from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Reservation
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, deploy, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, deploy, site
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def send_command(site: Site, identity: Identity, command: str, pk: str) -> dict[str, Any]:
+def send_command(site: BehaviorSite, identity: Identity, command: str, pk: str) -> dict[str, Any]:
     path = f"/dms/node/allocation/{command}"
     payload = {"ID": pk, "AllocationName": "one"}
     return invoke(identity=identity, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
-def start_service(site: Site) -> Allocation:
+def start_service(site: BehaviorSite) -> Allocation:
     pk = deploy(site, site.alice, type="service")
     deployment_advance(pk)
     row = Allocation.objects.get(deployment=pk)
@@ -35,12 +35,12 @@ def start_service(site: Site) -> Allocation:
     return row
 
 
-def test_manual_restart_is_a_new_attempt_and_not_a_failure(site: Site) -> None:
+def test_manual_restart_is_a_new_attempt_and_not_a_failure(site: BehaviorSite) -> None:
     row = start_service(site)
     assert send_command(site, site.alice, "restart", row.deployment_id)["OK"]
     row.refresh_from_db()
     assert row.stopping
-    world.ended(row, "stopped", None)
+    world.report_ended(row, "stopped", None)
     row.refresh_from_db()
     assert (row.status, row.attempt, row.stopping) == ("pending", 2, False)
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
@@ -49,11 +49,11 @@ def test_manual_restart_is_a_new_attempt_and_not_a_failure(site: Site) -> None:
     assert second.scope is None
 
 
-def test_stop_frees_resources_and_cancels_a_pending_restart(site: Site) -> None:
+def test_stop_frees_resources_and_cancels_a_pending_restart(site: BehaviorSite) -> None:
     row = start_service(site)
     send_command(site, site.alice, "restart", row.deployment_id)
     send_command(site, site.alice, "stop", row.deployment_id)
-    world.ended(row, "stopped", None)
+    world.report_ended(row, "stopped", None)
     row.refresh_from_db()
     assert row.status == "terminated"
     assert not Reservation.objects.exists()
@@ -63,7 +63,7 @@ def test_stop_frees_resources_and_cancels_a_pending_restart(site: Site) -> None:
     assert (row.status, row.attempt) == ("pending", 2)
 
 
-def test_other_user_cannot_stop_an_allocation(site: Site) -> None:
+def test_other_user_cannot_stop_an_allocation(site: BehaviorSite) -> None:
     row = start_service(site)
     with pytest.raises(Refusal) as refused:
         send_command(site, site.bob, "stop", row.deployment_id)

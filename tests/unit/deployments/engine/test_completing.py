@@ -34,11 +34,13 @@ volumes:
 
 def service(policy: str, **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "alpine:3", "restart_policy": policy}
-    return world.allocation("service", executor="docker", execution=execution, **more)
+    return world.make_allocation("service", executor="docker", execution=execution, **more)
 
 
 def launch(allocations: dict[str, Any], **root: Any) -> Deployment:
-    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(allocations, **root))
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble(allocations, **root)
+    )
     deployment_advance(deployment.pk)
     return deployment
 
@@ -51,7 +53,7 @@ def test_service_that_exits_with_0_completes_while_others_keep_running(policy: s
     world.started(web)
     deployment_advance(deployment.pk)
     world.started(seed)
-    world.ended(seed, "completed")
+    world.report_ended(seed, "completed")
     assert deployment_advance(deployment.pk) == states.RUNNING
     seed.refresh_from_db()
     assert (seed.status, seed.reason, bool(seed.execution_id)) == (Status.COMPLETED, "completed", True)
@@ -64,11 +66,11 @@ def test_on_failure_service_restarts_until_it_completes() -> None:
     deployment = launch({"seed": service("on-failure")})
     seed = deployment.allocations.get()
     world.started(seed)
-    world.ended(seed, "exit_code", 1)
+    world.report_ended(seed, "exit_code", 1)
     seed.refresh_from_db()
     assert (seed.status, seed.attempt) == (Status.PENDING, 2)
     world.started(seed)
-    world.ended(seed, "completed")
+    world.report_ended(seed, "completed")
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -78,8 +80,8 @@ def test_supervisor_restart_skips_completed_services() -> None:
     deployment = launch({"web": service("always"), "seed": service("on-failure")}, supervisor=group)
     for row in deployment.allocations.all():
         world.started(row)
-    world.ended(deployment.allocations.get(name="seed"), "completed")
-    world.ended(deployment.allocations.get(name="web"), "exit_code", 1)
+    world.report_ended(deployment.allocations.get(name="seed"), "completed")
+    world.report_ended(deployment.allocations.get(name="web"), "exit_code", 1)
     assert dict(deployment.allocations.values_list("name", "status")) == {
         "web": Status.PENDING,
         "seed": Status.COMPLETED,
@@ -92,7 +94,7 @@ def test_always_policy_restarts_a_service_after_exit_code_0(policy: str) -> None
     deployment = launch({"web": service(policy)})
     web = deployment.allocations.get()
     world.started(web)
-    world.ended(web, "completed")
+    world.report_ended(web, "completed")
     web.refresh_from_db()
     assert (web.status, web.attempt) == (Status.PENDING, 2)
 
@@ -113,7 +115,7 @@ def test_compose_restart_policy_decides_whether_a_service_may_complete() -> None
     [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10.0", "service"), ("1.0.0", "service")],
 )
 def test_on_failure_service_is_sent_to_release_0_1_as_a_task(version: str, kind: str) -> None:
-    tree = world.ensemble({"web": service("no"), "seed": service("on-failure")})
+    tree = world.make_ensemble({"web": service("no"), "seed": service("on-failure")})
     downgraded = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
     assert {name: spec.type for name, spec in downgraded.allocations.items()} == {
         "web": "service",

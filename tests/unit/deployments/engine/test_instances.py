@@ -23,22 +23,27 @@ from deployments.storage.volume.selectors import list_volume_mounts, map_mountin
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.engine.test_lost_machines import long_gone, running, three, vanish
+from tests.unit.deployments.engine.test_lost_machines import (
+    mark_lost,
+    mark_lost_long_ago,
+    start_deployment,
+    three,
+)
 
 __all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Three = tuple[Node, Node, Node]
 
 
-def lose(node: Node) -> None:
-    vanish(node)
-    long_gone(node)
+def lose_for_good(node: Node) -> None:
+    mark_lost(node)
+    mark_lost_long_ago(node)
 
 
 def move(deployment: Deployment) -> Allocation:
     """Lose the node of a deployment's one allocation until that runs elsewhere, and return the new instance."""
     before = deployment.allocations.get()
-    lose(before.node)
+    lose_for_good(before.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     after = deployment.allocations.get()
     assert world.started(after)
@@ -48,7 +53,7 @@ def move(deployment: Deployment) -> Allocation:
 
 
 def test_a_moved_allocation_keeps_its_old_row_with_attempts_and_samples(three: Three) -> None:
-    deployment, first = running(three[0])
+    deployment, first = start_deployment(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     second = move(deployment)
     first.refresh_from_db()
@@ -67,16 +72,16 @@ def test_a_moved_allocation_keeps_its_old_row_with_attempts_and_samples(three: T
 
 
 def test_replaced_failed_instance_does_not_fail_the_deployment(three: Three) -> None:
-    deployment, _ = running(three[0])
+    deployment, _ = start_deployment(three[0])
     second = move(deployment)
     assert Deployment.objects.get().reason == ""
     desired_state.request_allocation_stop(second, actor="", name="alice")
-    world.ended(second, "stopped")
+    world.report_ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
 def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) -> None:
-    deployment, first = running(three[0])
+    deployment, first = start_deployment(three[0])
     second = move(deployment)
 
     def runs_again() -> None:
@@ -84,11 +89,11 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
         assert deployment_advance(deployment.pk) == states.RUNNING
 
     desired_state.request_allocation_restart(second, actor="", name="alice")
-    world.ended(second, "stopped")
+    world.report_ended(second, "stopped")
     runs_again()
     request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
-    world.ended(second, "stopped")
+    world.report_ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     runs_again()
@@ -98,14 +103,14 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
 
 
 def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
-    deployment, first = running(three[0])
+    deployment, first = start_deployment(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     second = move(deployment)
     AllocationSample.objects.create(allocation=second, attempt=2)
     assert {row.node_id for row in compute_uncounted_usage(timezone.now())} == {first.node_id, second.node_id}
     request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
-    world.ended(second, "stopped")
+    world.report_ended(second, "stopped")
     deployment_advance(deployment.pk)
     assert (
         delete_ended_deployments([deployment.pk], actor="")
@@ -122,15 +127,15 @@ def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
 def test_volume_lists_an_unplaced_allocation_once(three: Three) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
-    tree = world.ensemble({"one": world.allocation("service", volume=[volume])}, nodes=nodes)
-    deployment = world.submit(three[0], world.make_owner(), tree)
+    tree = world.make_ensemble({"one": world.make_allocation("service", volume=[volume])}, nodes=nodes)
+    deployment = world.submit_ensemble(three[0], world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     world.started(row)
     deployment_advance(deployment.pk)
     rows = Volume.objects.create(node=row.node, owner=row.owner, folder="alice", name="rows")
     Node.objects.update(draining_at=timezone.now())
-    lose(row.node)
+    lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     assert [mount.waits for mount in list_volume_mounts(rows, map_mounting_allocations([rows])[rows.pk])] == [
         True
@@ -146,29 +151,29 @@ def is_drained(node: Node) -> bool:
 def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
     three: Three, recovery: str, moves: bool
 ) -> None:
-    deployment, row = running(three[0], failure_recovery=recovery)
+    deployment, row = start_deployment(three[0], failure_recovery=recovery)
     mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
-    lose(row.node)
+    lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == (states.UPDATING if moves else states.RUNNING)
     assert (deployment.allocations.get().node != row.node, is_drained(row.node)) == (moves, moves)
 
 
 def test_deployment_stopped_by_a_drain_does_not_move_when_its_node_is_lost(three: Three) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
     request_deployment_stop(deployment, "the node is being drained")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    lose(row.node)
+    lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == states.COMPLETED
     assert (Deployment.objects.get().outcome, deployment.instances.count()) == ("unconfirmed", 1)
     assert is_drained(row.node)
 
 
 def test_unplaced_deployment_can_be_stopped_and_started_again(three: Three) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     Node.objects.update(draining_at=timezone.now())
-    lose(row.node)
+    lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -183,7 +188,7 @@ def test_retention_keeps_only_the_newest_replaced_instances(
     three: Three, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
-    deployment, first = running(three[0])
+    deployment, first = start_deployment(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     keys = [first.pk, *(move(deployment).pk for _ in range(5))]
     Allocation.objects.filter(pk=keys[1]).update(held_bytes=1)
@@ -198,15 +203,15 @@ def test_retention_keeps_only_the_newest_replaced_instances(
 @pytest.mark.parametrize("others", [[], ["db"]])
 @pytest.mark.parametrize("has_init", [False, True])
 def test_timeline_does_not_count_a_failed_start_as_started(others: list[str], has_init: bool) -> None:
-    ensemble = world.ensemble({name: world.allocation("service") for name in ("broken", *others)})
-    deployment = world.submit(world.make_node(), world.make_owner(), ensemble)
+    ensemble = world.make_ensemble({name: world.make_allocation("service") for name in ("broken", *others)})
+    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), ensemble)
     deployment_advance(deployment.pk)
     for name in others:
         world.started(deployment.allocations.get(name=name))
     if has_init:  # it starts, and only then looks for the command
         world.started(deployment.allocations.get(name="broken"))
         deployment_advance(deployment.pk)
-    world.ended(deployment.allocations.get(name="broken"), "start_failed", None)
+    world.report_ended(deployment.allocations.get(name="broken"), "start_failed", None)
     deployment_advance(deployment.pk)
     starts = deployment.events.filter(text__endswith=" started").values_list("text", flat=True)
     assert list(starts) == [f"here.{name} started" for name in others]

@@ -18,19 +18,19 @@ from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     WHOLE,
-    Provider,
+    FakeProvider,
     again,
-    asks,
-    bids_in,
+    collect_bids,
     either_release,  # noqa: F401 - a fixture
-    handed_over,
-    running,
-    silent_for,
-    steps,
-    submitted,
-    take_work,
+    hand_over_instance,
+    make_messages_due,
+    offer_capacity,
+    start_remote_deployment,
+    step_parts,
+    submit_deployment,
 )
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import simulate_silence as silent_for
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 MOMENT = timedelta(seconds=1)
@@ -40,22 +40,22 @@ def simulate_silence(deployment: Deployment, since: timedelta) -> Part:
     """Let the sites not be heard of for so long, and return the part."""
     heard_at = timezone.now() - since
     Part.objects.update(heard_at=heard_at, next_at=heard_at)
-    steps(deployment)
+    step_parts(deployment)
     silent_for(since)
-    steps(deployment)
+    step_parts(deployment)
     return Part.objects.get()
 
 
 @pytest.mark.parametrize(("last", "state"), [("commit", "allocating"), ("allocate", "allocated")])
 def test_site_lost_after_its_commit_is_replaced_once_its_lease_has_expired(
-    here: House, there: Provider, last: str, state: str
+    here: LocalSite, there: FakeProvider, last: str, state: str
 ) -> None:
     there.last, there.states = last, {"one": "pending"}
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert Part.objects.get().state == state
-    take_work(here)
+    offer_capacity(here)
     there.told = []
     assert simulate_silence(deployment, LOST_TIMEOUT + MOMENT).state == state
     assert simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
@@ -65,17 +65,17 @@ def test_site_lost_after_its_commit_is_replaced_once_its_lease_has_expired(
     assert "was lost" in BidRequest.objects.latest("pk").unanswered[there.other.did]
 
 
-def test_local_instances_stop_before_the_launch_is_placed_again(here: House, there: Provider) -> None:
-    take_work(here)
+def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite, there: FakeProvider) -> None:
+    offer_capacity(here)
     there.states = {"one": "pending"}
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
     }
-    deployment = submitted(here, allocations=allocations, nodes=nodes)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
+    collect_bids(deployment)
+    step_parts(deployment)
     own = Allocation.objects.get(name="two")
     world.started(own)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -83,24 +83,24 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: House, the
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     assert simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     there.other.failures, there.status = [], "Failed"
-    asks(deployment)
+    make_messages_due(deployment)
     own.refresh_from_db()
     assert not own.restart_why
     assert (own.status, own.stopping, BidRequest.objects.count()) == ("running", True, 1)
-    world.ended(own, "stopped", None)
+    world.report_ended(own, "stopped", None)
     deployment_advance(deployment.pk)
     # It has ended what it had, so it may bid again.
     assert BidRequest.objects.latest("pk").asked == [there.other.did]
     there.status, there.states = "Provisioning", {"one": "running"}
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
     own = deployment.allocations.get(name="two")
     assert (own.attempt, bool(own.execution_id)) == (2, True)
     world.started(own)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
-def is_lease_lifted(there: Provider, release: str) -> bool:
+def is_lease_lifted(there: FakeProvider, release: str) -> bool:
     """Return whether the last message has left the site without a lease for anything."""
     last = there.other.seen[-1].payload()
     return (
@@ -122,18 +122,18 @@ def get_poll_lease_s(part: Part, since: timedelta = timedelta()) -> Any:
 
 
 def test_remote_instances_are_leased_until_the_launch_is_complete(
-    here: House, there: Provider, release: str
+    here: LocalSite, there: FakeProvider, release: str
 ) -> None:
     there.states = {"one": "pending"}
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     part = Part.objects.get()
     assert again(deployment).status == states.PROVISIONING
     assert get_poll_lease_s(part) == NUMBERS.job_lease_s
     assert get_poll_lease_s(part, LOST_TIMEOUT + MOMENT) is None
     there.states = {"one": "running"}
-    asks(deployment)
+    make_messages_due(deployment)
     assert is_lease_lifted(there, release)
     assert (
         get_poll_lease_s(part)
@@ -142,35 +142,39 @@ def test_remote_instances_are_leased_until_the_launch_is_complete(
     )
 
 
-def test_status_polls_do_not_renew_the_lease_of_a_redeployable_instance(here: House, there: Provider) -> None:
-    running(here, there, spec={"failure_recovery": "redeploy"})
+def test_status_polls_do_not_renew_the_lease_of_a_redeployable_instance(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     assert get_poll_lease_s(Part.objects.get()) is None
 
 
 def test_launch_needs_a_recent_provider_report_to_become_running(
-    here: House, there: Provider, release: str
+    here: LocalSite, there: FakeProvider, release: str
 ) -> None:
     """A disconnected provider stops its part when the lease expires, and only a launch would place it again."""
     there.states = {"one": "pending"}
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     Allocation.objects.update(status="running")
     cut = timezone.now() - timedelta(seconds=NUMBERS.job_lease_s / 2) - MOMENT
     Part.objects.update(heard_at=cut)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     there.states, there.told = {"one": "running"}, []
-    asks(deployment)
+    make_messages_due(deployment)
     assert again(deployment).status == states.RUNNING
     # The second one lifts the lease.
     assert (len(there.told), there.told[0], is_lease_lifted(there, release)) == (2, "state", True)
 
 
-def test_silent_site_with_a_completed_part_does_not_delay_completion(here: House, there: Provider) -> None:
+def test_silent_site_with_a_completed_part_does_not_delay_completion(
+    here: LocalSite, there: FakeProvider
+) -> None:
     there.states = {"one": "pending"}
-    deployment = submitted(here, allocations={"one": world.allocation()})
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations={"one": world.make_allocation()})
+    collect_bids(deployment)
+    step_parts(deployment)
     Allocation.objects.update(status="completed")
     Part.objects.update(heard_at=timezone.now() - LOST_TIMEOUT)
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -178,80 +182,82 @@ def test_silent_site_with_a_completed_part_does_not_delay_completion(here: House
 
 @pytest.mark.parametrize("completed", [False, True])
 def test_lost_site_restarts_the_launch_only_if_its_part_is_unfinished(
-    here: House, there: Provider, completed: bool
+    here: LocalSite, there: FakeProvider, completed: bool
 ) -> None:
     there.states = {"one": "completed" if completed else "running"}
-    take_work(here)
-    allocations = {name: world.allocation() for name in ("one", "two")}
+    offer_capacity(here)
+    allocations = {name: world.make_allocation() for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
     }
-    deployment = submitted(here, allocations=allocations, nodes=nodes)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
+    collect_bids(deployment)
+    step_parts(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     simulate_silence(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert Allocation.objects.get(name="two", round=1).stopping is not completed
 
 
 def test_rounds_without_a_lost_site_do_not_count_towards_the_retry_limit(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    deployment = submitted(here)
-    bids_in(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
     # As if it had waited in the queue before.
     Deployment.objects.update(attempt=NUMBERS.rounds_ended_there_max)
     BidRequest.objects.update(round=NUMBERS.rounds_ended_there_max)
     Part.objects.update(epoch=NUMBERS.rounds_ended_there_max)
     Allocation.objects.update(round=NUMBERS.rounds_ended_there_max)
     there.status, there.states = "Failed", {"one": "terminated"}
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.PREPARING
 
 
-def submit_to_two_sites(here: House) -> tuple[Deployment, Part]:
+def submit_to_two_sites(here: LocalSite) -> tuple[Deployment, Part]:
     """Return a deployment whose bids are decided, and the part of a second site, whose answers the test writes."""
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}}
-    deployment = submitted(here, allocations=allocations, nodes=nodes)
-    bids_in(deployment)
-    return deployment, handed_over(deployment, "two")
+    deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
+    collect_bids(deployment)
+    return deployment, hand_over_instance(deployment, "two")
 
 
 def test_site_that_committed_long_before_the_others_gets_the_start_request(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
     deployment, slow = submit_to_two_sites(here)
-    steps(deployment)
+    step_parts(deployment)
     assert there.told[-1] == "commit"
     Part.objects.update(heard_at=timezone.now() - LOST_TIMEOUT - MOMENT)
     Part.objects.filter(pk=slow.pk).update(state=Part.State.COMMITTED, observed_generation=1)
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     assert "allocate" in there.told
 
 
-def test_commit_is_sent_after_long_orchestrator_downtime(here: House, there: Provider) -> None:
-    deployment = submitted(here)
-    bids_in(deployment)
+def test_commit_is_sent_after_long_orchestrator_downtime(here: LocalSite, there: FakeProvider) -> None:
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
     silent_for(LOST_TIMEOUT + MOMENT)
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
 
 
-def test_next_round_waits_while_a_site_may_still_run_an_instance(here: House, there: Provider) -> None:
+def test_next_round_waits_while_a_site_may_still_run_an_instance(
+    here: LocalSite, there: FakeProvider
+) -> None:
     """Another site does not start what it has committed, and this one has started its part already."""
     deployment, refuses = submit_to_two_sites(here)
     other = Part.objects.filter(pk=refuses.pk)
     other.update(state=Part.State.COMMITTED, observed_generation=1)
-    steps(deployment)
+    step_parts(deployment)
     assert there.told[-1] == "allocate"
     other.update(state=Part.State.REFUSED, problem={"detail": "no room"})
     Allocation.objects.filter(name="two").update(status="failed", reason="refused")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     Part.objects.update(
         stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s) - MOMENT
     )
@@ -262,13 +268,15 @@ def test_next_round_waits_while_a_site_may_still_run_an_instance(here: House, th
     assert BidRequest.objects.count() == 2
 
 
-def test_site_that_has_only_committed_does_not_delay_the_next_round(here: House, there: Provider) -> None:
+def test_site_that_has_only_committed_does_not_delay_the_next_round(
+    here: LocalSite, there: FakeProvider
+) -> None:
     deployment, refuses = submit_to_two_sites(here)
     there.last = "commit"
-    steps(deployment)
+    step_parts(deployment)
     assert there.told[-1] == "commit"
     Part.objects.filter(pk=refuses.pk).update(problem={"detail": "no room"}, refused_at=timezone.now())
     Allocation.objects.filter(name="two").update(status="failed", reason="refused")
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     assert BidRequest.objects.count() == 2

@@ -42,12 +42,12 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
     return host, *further
 
 
-def running(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
-    tree = world.ensemble(
-        {"one": world.allocation("service")},
+def start_deployment(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service")},
         nodes={"here": {"allocations": ["one"], "failure_recovery": "redeploy"} | node},
     )
-    deployment = world.submit(host, world.make_owner(), tree)
+    deployment = world.submit_ensemble(host, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     world.started(row)
@@ -55,25 +55,25 @@ def running(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
     return deployment, deployment.allocations.get()
 
 
-def vanish(node: Node) -> None:
+def mark_lost(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
     assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
-def long_gone(node: Node) -> None:
+def mark_lost_long_ago(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(lost_at=timezone.now() - GONE)
 
 
 def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(
     three: tuple[Node, Node, Node],
 ) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     lost = row.node
     (other,) = {node.pk for node in three[1:]} - {lost.pk}
-    vanish(lost)
+    mark_lost(lost)
     assert list_lost_node_deployments(timezone.now()) == []
     assert deployment_advance(deployment.pk) == states.RUNNING
-    long_gone(lost)
+    mark_lost_long_ago(lost)
     assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.UPDATING
     again = deployment.allocations.get()
@@ -93,9 +93,9 @@ def test_stay_down_or_pinned_instance_waits_for_its_lost_machine(
     three: tuple[Node, Node, Node], node: dict[str, str]
 ) -> None:
     spec = {"peer": three[1].peer_id} if "peer" in node else node
-    deployment, row = running(three[0], **spec)
-    vanish(row.node)
-    long_gone(row.node)
+    deployment, row = start_deployment(three[0], **spec)
+    mark_lost(row.node)
+    mark_lost_long_ago(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING
     handle_node_heartbeat(row.node, timezone.now())
     assert deployment.allocations.get().attempt == 1
@@ -104,9 +104,9 @@ def test_stay_down_or_pinned_instance_waits_for_its_lost_machine(
 def test_machine_that_returns_before_the_next_step_keeps_its_instances(
     three: tuple[Node, Node, Node],
 ) -> None:
-    deployment, row = running(three[0])
-    vanish(row.node)
-    long_gone(row.node)
+    deployment, row = start_deployment(three[0])
+    mark_lost(row.node)
+    mark_lost_long_ago(row.node)
     assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     handle_node_heartbeat(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
@@ -114,12 +114,12 @@ def test_machine_that_returns_before_the_next_step_keeps_its_instances(
 
 
 def test_deployment_reports_that_a_lost_instance_cannot_be_placed(three: tuple[Node, Node, Node]) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     for node in three[1:]:
         if node.pk != row.node_id:
             Node.objects.filter(pk=node.pk).update(draining_at=timezone.now(), drain_reason="a new disk")
-    vanish(row.node)
-    long_gone(row.node)
+    mark_lost(row.node)
+    mark_lost_long_ago(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     deployment.refresh_from_db()
     assert "here cannot be placed now" in deployment.reason
@@ -130,18 +130,18 @@ def test_attempt_killed_by_fencing_is_restarted(
     three: tuple[Node, Node, Node],
 ) -> None:
     """The machine returns in time. Fencing is not a workload failure, so the restart policy does not apply."""
-    deployment, row = running(three[0])
-    vanish(row.node)
+    deployment, row = start_deployment(three[0])
+    mark_lost(row.node)
     handle_node_heartbeat(row.node, timezone.now())
-    world.ended(row, "cut_off", 137)
+    world.report_ended(row, "cut_off", 137)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("pending", 2)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
 def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, Node]) -> None:
-    deployment, row = running(three[0], failure_recovery="stay_down")
-    vanish(row.node)
+    deployment, row = start_deployment(three[0], failure_recovery="stay_down")
+    mark_lost(row.node)
     request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     row.refresh_from_db()
@@ -156,7 +156,7 @@ def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, No
 
 
 def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[Node, Node, Node]) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     mark_node_offline(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
     request_deployment_stop(deployment, "shutdown")
@@ -166,7 +166,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[No
 
 
 def test_shutdown_waits_for_instances_on_the_offline_host(three: tuple[Node, Node, Node]) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     Allocation.objects.update(node=three[0])
     mark_node_offline(three[0], timezone.now())
     request_deployment_stop(deployment, "shutdown")
@@ -176,7 +176,7 @@ def test_shutdown_waits_for_instances_on_the_offline_host(three: tuple[Node, Nod
 
 
 def test_only_instances_without_redeploy_are_unfenced(three: tuple[Node, Node, Node]) -> None:
-    _, stays = running(three[0]), running(three[0], failure_recovery="restart")
+    _, stays = start_deployment(three[0]), start_deployment(three[0], failure_recovery="restart")
     unfenced = [list_unfenced_instances(node) for node in three]
     assert set().union(*unfenced) == {stays[1].pk}
 
@@ -193,11 +193,11 @@ def test_leased_job_fails_when_its_machine_is_lost(
     three: tuple[Node, Node, Node],
     whole: bool,
 ) -> None:
-    deployment, row = running(three[0])
+    deployment, row = start_deployment(three[0])
     convert_to_job(row, world.make_owner("another site"), 30.0, whole=whole)
-    vanish(row.node)
+    mark_lost(row.node)
     assert list_lost_node_deployments(timezone.now()) == []
-    long_gone(row.node)
+    mark_lost_long_ago(row.node)
     assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
@@ -208,38 +208,40 @@ def test_leased_job_fails_when_its_machine_is_lost(
 
 @pytest.mark.parametrize("whole", [False, True])
 def test_unleased_job_waits_for_its_lost_machine(three: tuple[Node, Node, Node], whole: bool) -> None:
-    deployment, row = running(three[0], failure_recovery="stay_down")
+    deployment, row = start_deployment(three[0], failure_recovery="stay_down")
     convert_to_job(row, world.make_owner("another site"), 0.0, whole=whole)
-    vanish(row.node)
-    long_gone(row.node)
+    mark_lost(row.node)
+    mark_lost_long_ago(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
 def build_movable_service(version: int, cores: float = 0.25) -> dict[str, Any]:
-    ensemble = updating.tree(web=updating.service(version, cores=cores, update={"order": "stop-first"}))
+    ensemble = updating.make_service_ensemble(
+        web=updating.make_service(version, cores=cores, update={"order": "stop-first"})
+    )
     ensemble["nodes"]["here"]["failure_recovery"] = "redeploy"
     return ensemble
 
 
 def lower_quota_during_update(host: Node, cores: float = 0.25) -> tuple[Deployment, Allocation]:
     """Return a deployment whose old instance has stopped, and its new instance, which is about to start."""
-    deployment = world.submit(host, world.make_owner(), build_movable_service(1))
-    updating.played(deployment)
-    updating.changed(deployment, build_movable_service(2, cores))
+    deployment = world.submit_ensemble(host, world.make_owner(), build_movable_service(1))
+    updating.run_until_settled(deployment)
+    updating.change_ensemble(deployment, build_movable_service(2, cores))
     starting = deployment.instances.filter(version__number=2, desired="run").exclude(execution_id="")
     while deployment_advance(deployment.pk) and not starting.exists():
-        assert updating.worked(deployment)
+        assert updating.run_worker_step(deployment)
     set_quota(deployment.owner, {"cpu_centicores": 1})
     return deployment, starting.get()
 
 
 def test_update_above_a_lowered_quota_survives_the_loss_of_its_machine(three) -> None:
     deployment, lost = lower_quota_during_update(three[0])
-    vanish(lost.node)
-    long_gone(lost.node)
+    mark_lost(lost.node)
+    mark_lost_long_ago(lost.node)
     for _round in ("its former machine", "any machine"):
         deployment.bid_requests.update(created_at=timezone.now() - LATE)  # skips the pause between rounds
-        updating.played(deployment)
+        updating.run_until_settled(deployment)
     instance = deployment.allocations.get()
     assert (instance.status, instance.workload.image) == ("running", "web:2")
     assert instance.node != lost.node
@@ -248,6 +250,6 @@ def test_update_above_a_lowered_quota_survives_the_loss_of_its_machine(three) ->
 @pytest.mark.parametrize(("cores", "images"), [(0.25, ["web:1"]), (0.1, [])])
 def test_failed_update_above_a_lowered_quota_rolls_back_unless_that_needs_more(three, cores, images) -> None:
     deployment, failing = lower_quota_during_update(three[0], cores)
-    world.ended(failing, "start_failed", None)
-    updating.played(deployment)
+    world.report_ended(failing, "start_failed", None)
+    updating.run_until_settled(deployment)
     assert [row.workload.image for row in deployment.instances.filter(status="running")] == images

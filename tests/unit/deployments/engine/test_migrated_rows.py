@@ -18,7 +18,14 @@ from deployments.models import Allocation, Deployment, Part
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
-from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse, submit
+from tests.unit.deployments.world import (
+    make_allocation,
+    make_node,
+    make_owner,
+    parse_or_refuse,
+    report_ended,
+    submit_ensemble,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +33,7 @@ BEFORE = ("deployments", "0046_weight")
 FAR = "did:key:z6MkFar"
 SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "32MiB"}, "disk": {"size": "32MiB"}}
 TREE = {
-    "allocations": {name: allocation("service", resources=SMALL) for name in "ab"},
+    "allocations": {name: make_allocation("service", resources=SMALL) for name in "ab"},
     "nodes": {"a": {"allocations": ["a"]}, "b": {"allocations": ["b"], "failure_recovery": "redeploy"}},
 }
 UNBEGUN = {"status": "pending", "attempt": 0, "execution_id": "", "start_wanted": False}
@@ -99,7 +106,7 @@ def get_due_message(key: str) -> str:
 
 
 def report_stopped(key: str, name: str) -> None:
-    assert ended(Allocation.objects.get(deployment=key, name=name, current=True), "stopped")
+    assert report_ended(Allocation.objects.get(deployment=key, name=name, current=True), "stopped")
 
 
 # A case writes its rows, yields for the migration, and then checks what the engine makes of them.
@@ -298,7 +305,7 @@ def earlier_tables() -> Iterator[Apps]:
 def test_engine_continues_from_every_state_of_release_0_2(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)
-    launched = submit(here, owner, TREE).pk
+    launched = submit_ensemble(here, owner, TREE).pk
     deployment_advance(launched)
     with earlier_tables() as tables:
         # The way back keeps what the earlier tables can hold.

@@ -22,7 +22,7 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
 from node.outside import OUTSIDE
-from tests.support.reports import allocation_prepared
+from tests.support.reports import report_prepared
 from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -38,10 +38,10 @@ class Shop:
 
     def submit(self, cores: float = 2, kind: str = "service", **options: Any) -> Deployment:
         execution = {"type": "docker", "image": "web", "keep_container": True}
-        web = world.allocation(kind, executor="docker", execution=execution, volumes=[DATA])
+        web = world.make_allocation(kind, executor="docker", execution=execution, volumes=[DATA])
         web["resources"]["cpu"] = {"cores": cores}
-        tree = world.ensemble({"web": web}, nodes={"here": {"allocations": ["web"]} | PORT})
-        return step(world.submit(self.node, self.owner, tree, name="shop", **options))
+        tree = world.make_ensemble({"web": web}, nodes={"here": {"allocations": ["web"]} | PORT})
+        return step(world.submit_ensemble(self.node, self.owner, tree, name="shop", **options))
 
     def replace(self, **options: Any) -> Deployment:
         return self.submit(replace_same=True, **options)
@@ -76,19 +76,19 @@ def finish_start(row: Deployment) -> Deployment:
 
 
 def finish_preparation(row: Deployment) -> Deployment:
-    allocation_prepared(row.instances.get(desired=states.Desired.STANDBY, status="pending"))
+    report_prepared(row.instances.get(desired=states.Desired.STANDBY, status="pending"))
     return step(row)
 
 
 def finish_stop(row: Deployment) -> Deployment:
     assert step(row).stopping
-    world.ended(row.allocations.get(), "stopped")
+    world.report_ended(row.allocations.get(), "stopped")
     assert step(row).status == states.COMPLETED
     return reload(row)
 
 
 def fail_on_missing_image(row: Deployment) -> Deployment:
-    world.ended(row.allocations.get(), "image_missing", None)
+    world.report_ended(row.allocations.get(), "image_missing", None)
     assert step(row).status == states.FAILED
     return reload(row)
 
@@ -229,7 +229,11 @@ def test_quota_ignores_a_stopping_deployment_of_the_same_name(shop: Shop, old: D
 def test_the_old_one_runs_while_the_new_one_is_queued(shop: Shop) -> None:
     old = finish_start(shop.submit(cores=1))
     other = finish_start(
-        step(world.submit(shop.node, shop.owner, world.ensemble({"one": world.allocation("service")})))
+        step(
+            world.submit_ensemble(
+                shop.node, shop.owner, world.make_ensemble({"one": world.make_allocation("service")})
+            )
+        )
     )
     new = shop.replace(queue=True)
     assert (new.queued_at is not None, keeps_running(old), shop.meant) == (True, True, old)
@@ -281,8 +285,8 @@ def test_restarted_predecessor_regains_its_publication_after_a_failed_replacemen
 
 def test_predecessor_cannot_start_while_its_successor_has_its_unnamed_volume(shop: Shop) -> None:
     def version(**options: Any) -> Deployment:
-        tree = world.ensemble({"db": world.allocation("service")})
-        return step(world.submit(shop.node, shop.owner, tree, name="shop", **options))
+        tree = world.make_ensemble({"db": world.make_allocation("service")})
+        return step(world.submit_ensemble(shop.node, shop.owner, tree, name="shop", **options))
 
     def claim_volume(row: Deployment) -> str:
         return claim_unnamed_volumes(row.allocations.get(), ["/data"], str)["/data"]

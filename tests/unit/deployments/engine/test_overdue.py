@@ -19,8 +19,8 @@ from tests.unit.deployments import updating, world
 @pytest.mark.parametrize(("kind", "end"), [("service", states.COMPLETED), ("task", states.FAILED)])
 def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> None:
     node = world.make_node()
-    tree = world.ensemble({"one": world.allocation(kind)}, max_runtime="1h")
-    deployment = world.submit(node, world.make_owner(), tree)
+    tree = world.make_ensemble({"one": world.make_allocation(kind)}, max_runtime="1h")
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     world.started(row)
@@ -29,7 +29,7 @@ def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> Non
     assert stop_overdue_deployments(node, now + timedelta(minutes=59)) == 0
     assert stop_overdue_deployments(node, now + timedelta(minutes=61)) == 1
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    world.ended(row, "stopped", None)
+    world.report_ended(row, "stopped", None)
     assert deployment_advance(deployment.pk) == end
     deployment.refresh_from_db()
     assert ("max_runtime" in deployment.reason) == (end == states.FAILED)
@@ -38,10 +38,14 @@ def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> Non
 @pytest.mark.django_db
 def test_max_runtime_applies_during_a_paused_update() -> None:
     node, limit = world.make_node(), {"max_runtime": "1h"}
-    deployment = world.submit(node, world.make_owner(), updating.tree(web=updating.service()) | limit)
-    updating.played(deployment)
-    updating.changed(deployment, updating.tree(web=updating.service(2)) | limit, canary=1)
-    updating.played(deployment)
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), updating.make_service_ensemble(web=updating.make_service()) | limit
+    )
+    updating.run_until_settled(deployment)
+    updating.change_ensemble(
+        deployment, updating.make_service_ensemble(web=updating.make_service(2)) | limit, canary=1
+    )
+    updating.run_until_settled(deployment)
     assert deployment.status == states.UPDATING
     assert stop_overdue_deployments(node, timezone.now() + timedelta(minutes=61)) == 1
 
@@ -49,9 +53,11 @@ def test_max_runtime_applies_during_a_paused_update() -> None:
 @pytest.mark.django_db
 def test_attempt_is_overdue_after_the_max_runtime_of_its_allocation() -> None:
     node = world.make_node()
-    limited = world.allocation("service", max_runtime="1h")
-    deployment = world.submit(
-        node, world.make_owner(), world.ensemble({"one": limited, "two": world.allocation("service")})
+    limited = world.make_allocation("service", max_runtime="1h")
+    deployment = world.submit_ensemble(
+        node,
+        world.make_owner(),
+        world.make_ensemble({"one": limited, "two": world.make_allocation("service")}),
     )
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
@@ -73,6 +79,6 @@ def test_shorter_max_runtime_of_ensemble_and_request_applies(
     own: str | None, asked: float | None, holds: float
 ) -> None:
     root = {"max_runtime": own} if own else {}
-    tree = world.ensemble({"one": world.allocation("service")}, **root)
-    deployment = world.submit(world.make_node(), world.make_owner(), tree, max_runtime_s=asked)
+    tree = world.make_ensemble({"one": world.make_allocation("service")}, **root)
+    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree, max_runtime_s=asked)
     assert deserialize_ensemble(deployment.ensemble).max_runtime_s == holds

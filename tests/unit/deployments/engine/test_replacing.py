@@ -20,37 +20,37 @@ from node.models import Node, Onboarding
 from node.peers.exclusions import record_agreement_end
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
-    Provider,
+    FakeProvider,
     again,
-    asks,
-    bids_in,
+    collect_bids,
+    deliver_report,
     either_release,  # noqa: F401 - a fixture
-    handed_over,
-    reports,
-    running,
-    silent_for,
-    steps,
+    hand_over_instance,
+    make_messages_due,
+    simulate_silence,
+    start_remote_deployment,
+    step_parts,
     whole_only,
 )
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 MOMENT = timedelta(seconds=1)
 
 
-def reconnect_site(deployment: Deployment, there: Provider) -> None:
+def reconnect_site(deployment: Deployment, there: FakeProvider) -> None:
     """Let the lost site be back and have ended what it had: it may bid again, and does."""
     there.status = "Failed"
-    asks(deployment)
+    make_messages_due(deployment)
     BidRequest.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.replace_pause_s + 1))
     there.status = "Provisioning"
     deployment_advance(deployment.pk)
-    bids_in(deployment)
+    collect_bids(deployment)
 
 
 def lose_sites(deployment: Deployment) -> None:
     """Let nothing be heard of its sites for so long that they count as lost."""
-    silent_for(LOST_TIMEOUT + MOMENT)
+    simulate_silence(LOST_TIMEOUT + MOMENT)
 
 
 def list_placed(deployment: Deployment) -> list[str]:
@@ -58,7 +58,7 @@ def list_placed(deployment: Deployment) -> list[str]:
     return sorted(deployment.instances.exclude(desired="retire").values_list("name", flat=True))
 
 
-def get_last_commit(there: Provider) -> dict[str, int]:
+def get_last_commit(there: FakeProvider) -> dict[str, int]:
     """Return the allocations of the last commit, with their earlier attempts."""
     if "Instances" in there.committed:
         return {
@@ -72,9 +72,11 @@ def get_last_commit(there: Provider) -> dict[str, int]:
     }
 
 
-def test_lost_site_is_reported_once_and_its_instance_is_redeployed(here: House, there: Provider) -> None:
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
-    assert silent_for(MOMENT) == []
+def test_lost_site_is_reported_once_and_its_instance_is_redeployed(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
+    assert simulate_silence(MOMENT) == []
     Allocation.objects.update(attempt=3)
     lose_sites(deployment)
     lose_sites(deployment)
@@ -86,7 +88,7 @@ def test_lost_site_is_reported_once_and_its_instance_is_redeployed(here: House, 
     assert (request.round, request.asked) == (2, [])
     assert not list_placed(deployment)
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
     row = deployment.allocations.get()
     assert (row.node.site, row.round, row.replaces.round) == (there.other.did, 3, 1)
@@ -95,16 +97,16 @@ def test_lost_site_is_reported_once_and_its_instance_is_redeployed(here: House, 
 
 @pytest.mark.parametrize("by", ["here", "there"])
 def test_instances_on_a_lost_site_fail_once_either_side_ends_the_agreement(
-    here: House, there: Provider, by: str
+    here: LocalSite, there: FakeProvider, by: str
 ) -> None:
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     lose_sites(deployment)
     assert again(deployment).status == states.RUNNING
     if by == "here":
         record_agreement_end(there.other.did)
     else:
         there.refuses["state"] = Refusal("peer_ended", "that site has ended it", status=403)
-        asks(deployment)
+        make_messages_due(deployment)
     lose_sites(deployment)
     row = Allocation.objects.get()
     assert (row.status, row.reason) == ("failed", "node_lost")
@@ -112,49 +114,49 @@ def test_instances_on_a_lost_site_fail_once_either_side_ends_the_agreement(
     assert again(deployment).status != states.RUNNING
 
 
-def test_redeployed_instance_gets_a_new_deadline(here: House, there: Provider) -> None:
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     now = timezone.now()
     Deployment.objects.update(created_at=now - timedelta(hours=3), deadline_at=now - timedelta(hours=2))
     lose_sites(deployment)
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert datetime.fromisoformat(there.committed["Deadline"]) >= now + timedelta(hours=1)
     assert again(deployment).deadline_at == now - timedelta(hours=2)
 
 
 @whole_only
-def test_lost_legacy_part_is_redeployed_as_a_whole(here: House, there: Provider) -> None:
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+def test_lost_legacy_part_is_redeployed_as_a_whole(here: LocalSite, there: FakeProvider) -> None:
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"]},
     }
     there.states = {"one": "running", "two": "running"}
-    deployment = running(here, there, allocations=allocations, nodes=nodes)
+    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
     lose_sites(deployment)
     assert again(deployment).status == states.UPDATING
     assert not list_placed(deployment)
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert get_last_commit(there).keys() == {"one", "two"}
 
 
-def redeploy_partially(here: House, there: Provider) -> Deployment:
+def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
     """Return a deployment of which `one` was placed here, and `two` waits for the lost site that it is pinned to."""
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"], "peer": there.peer_id},
     }
     there.states = {"one": "running", "two": "running"}
-    deployment = running(here, there, allocations=allocations, nodes=nodes)
+    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
     Onboarding.objects.create(
         node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
     )
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
     lose_sites(deployment)
-    bids_in(deployment)
+    collect_bids(deployment)
     row = deployment.instances.exclude(desired="retire").get()
     assert (row.name, row.node, bool(row.execution_id)) == ("one", here.node, True)
     world.started(row)
@@ -164,62 +166,64 @@ def redeploy_partially(here: House, there: Provider) -> Deployment:
 
 
 @whole_only
-def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: House, there: Provider) -> None:
+def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: LocalSite, there: FakeProvider) -> None:
     deployment = redeploy_partially(here, there)
     there.states = {"two": "pending"}
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert set(there.committed["Nodes"]) == {"m"}
     # It will not be redeployed, so its lease is lifted after the first response.
     leases = [envelope.payload()["LeaseSeconds"] for envelope in there.other.seen[-2:]]
     assert (there.told[-2:], leases) == (["allocate", "state"], [NUMBERS.job_lease_s, 0])
     there.states = {"two": "running"}
-    asks(deployment)
+    make_messages_due(deployment)
     assert again(deployment).status == states.RUNNING
 
 
 @whole_only
 @pytest.mark.parametrize("ended", [False, True])
 def test_instance_without_redeploy_is_placed_again_if_it_has_not_started(
-    here: House, there: Provider, ended: bool
+    here: LocalSite, there: FakeProvider, ended: bool
 ) -> None:
     """`ended`: the site is back before it counts as lost, and has ended it for want of a lease."""
     deployment = redeploy_partially(here, there)
     reconnect_site(deployment, there)
     there.last = "commit"
-    steps(deployment)
+    step_parts(deployment)
     assert (list(get_last_commit(there)), Part.objects.get().state) == (["two"], Part.State.ALLOCATING)
     if ended:
         there.other.failures, there.last = [], ""
         there.status, there.states = "Failed", {"two": "terminated"}
-        asks(deployment)
+        make_messages_due(deployment)
     else:
-        silent_for(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
+        simulate_silence(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert again(deployment).status == states.UPDATING
     assert list_placed(deployment) == ["one"]
 
 
 @whole_only
-def test_site_is_leased_until_it_confirms_the_start(here: House, there: Provider) -> None:
+def test_site_is_leased_until_it_confirms_the_start(here: LocalSite, there: FakeProvider) -> None:
     deployment = redeploy_partially(here, there)
     there.states, there.last = {"two": "pending"}, "commit"
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert load_part_lease(Part.objects.get()).seconds == NUMBERS.job_lease_s
     there.other.failures = []
-    asks(deployment)
+    make_messages_due(deployment)
     assert (again(deployment).status, load_part_lease(Part.objects.get()).seconds) == (states.UPDATING, 0)
 
 
-def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(here: House, there: Provider) -> None:
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"]},
     }
     there.states = {"one": "running", "two": "running"}
-    deployment = running(here, there, allocations=allocations, nodes=nodes)
-    handed_over(deployment, "two")
+    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
+    hand_over_instance(deployment, "two")
     Allocation.objects.filter(name="two").update(status="failed", reason=Cause.STOPPED_THERE, leased=False)
     lose_sites(deployment)
     deployment_advance(deployment.pk)
@@ -227,31 +231,31 @@ def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(here: Ho
     assert list_placed(deployment) == ["two"]
 
 
-def test_instance_whose_launch_lease_expired_is_placed_again(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_instance_whose_launch_lease_expired_is_placed_again(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
-    asks(deployment)
+    make_messages_due(deployment)
     assert again(deployment).status == states.UPDATING
     there.states, there.lapsed = {"one": "running"}, False
     reconnect_site(deployment, there)
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
     assert deployment.allocations.get().round > 1
     # A stop by the provider's owner is final.
     there.status, there.states = "Failed", {"one": "terminated"}
-    asks(deployment)
+    make_messages_due(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
 
 def test_site_silent_between_commit_and_start_is_lost_after_the_longer_timeout(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     lose_sites(deployment)
     reconnect_site(deployment, there)
     there.last = "commit"
-    steps(deployment)
+    step_parts(deployment)
     part = Part.objects.latest("pk")
     assert (part.state, again(deployment).status) == (Part.State.ALLOCATING, states.UPDATING)
 
@@ -261,7 +265,7 @@ def test_site_silent_between_commit_and_start_is_lost_after_the_longer_timeout(
         Part.objects.filter(pk=part.pk).update(heard_at=heard_at, next_at=heard_at)
         there.other.failures, there.told = [], []
         deployment_advance(deployment.pk)
-        steps(deployment)
+        step_parts(deployment)
         return Part.objects.get(pk=part.pk).state
 
     assert (get_state_after_silence(NUMBERS.part_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
@@ -272,62 +276,66 @@ def test_site_silent_between_commit_and_start_is_lost_after_the_longer_timeout(
 
 
 def test_next_round_is_delayed_if_a_provider_stops_a_redeployed_instance_at_once(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     lose_sites(deployment)
     reconnect_site(deployment, there)
     there.states = {"one": "pending"}
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.UPDATING
     rounds = BidRequest.objects.count()
     there.states = {"one": "terminated"}
-    reports(there, deployment, there.report(deployment.pk, Status="Failed"))
+    deliver_report(there, deployment, there.report(deployment.pk, Status="Failed"))
     deployment_advance(deployment.pk)
     assert not list_placed(deployment)
     assert BidRequest.objects.count() == rounds
 
 
-def test_report_from_a_lost_site_clears_its_lost_mark(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_report_from_a_lost_site_clears_its_lost_mark(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     lose_sites(deployment)
     assert Part.objects.get().lost_at is not None
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.RUNNING
-    reports(there, deployment)
+    deliver_report(there, deployment)
     assert Part.objects.get().lost_at is None
     assert deployment.events.filter(text__contains="reports again").exists()
 
 
 @whole_only
-def test_legacy_part_is_redeployed_only_after_its_job_has_ended(here: House, there: Provider) -> None:
+def test_legacy_part_is_redeployed_only_after_its_job_has_ended(here: LocalSite, there: FakeProvider) -> None:
     """The provider reports the allocation's end before the job's, which must not fail the deployment."""
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     there.states = {"one": "terminated"}
     for status, then in (("ShuttingDown", states.RUNNING), ("Failed", states.UPDATING)):
         there.status = status
         report = there.report(deployment.pk, 1, Reason="its machine two is lost")
-        reports(there, deployment, report)
+        deliver_report(there, deployment, report)
         deployment_advance(deployment.pk)
         assert again(deployment).status == then
     assert deployment.events.filter(text__contains="its machine two is lost").exists()
 
 
-def test_instance_is_redeployed_if_a_status_poll_reveals_its_end(here: House, there: Provider) -> None:
+def test_instance_is_redeployed_if_a_status_poll_reveals_its_end(
+    here: LocalSite, there: FakeProvider
+) -> None:
     """No report follows if the response to a poll already contains the end."""
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     there.status, there.states = "Failed", {"one": "terminated"}
-    asks(deployment)
+    make_messages_due(deployment)
     assert again(deployment).status == states.UPDATING
 
 
-def test_timeline_reports_the_loss_and_return_of_a_provider_machine(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_timeline_reports_the_loss_and_return_of_a_provider_machine(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there)
 
     def report_node_lost(lost: bool) -> str:
         report = there.report(deployment.pk, 1)
         report["Allocations"][0]["node_lost"] = lost
-        reports(there, deployment, report)
+        deliver_report(there, deployment, report)
         return Allocation.objects.select_related("node").get().standing
 
     assert [report_node_lost(True), report_node_lost(True), report_node_lost(False)] == [
@@ -340,25 +348,31 @@ def test_timeline_reports_the_loss_and_return_of_a_provider_machine(here: House,
     assert [("is lost" in text, "is back" in text) for text in notices] == [(True, False), (False, True)]
 
 
-def test_completed_task_is_redeployed_only_with_its_ensemble_node(here: House, there: Provider) -> None:
-    allocations = {"one": world.allocation(), "two": world.allocation(), "three": world.allocation("service")}
+def test_completed_task_is_redeployed_only_with_its_ensemble_node(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    allocations = {
+        "one": world.make_allocation(),
+        "two": world.make_allocation(),
+        "three": world.make_allocation("service"),
+    }
     nodes = {
         "n": {"allocations": ["one", "three"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"]},
     }
     there.states = {"one": "completed", "two": "completed", "three": "running"}
-    deployment = running(here, there, allocations=allocations, nodes=nodes)
+    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
     lose_sites(deployment)
     assert again(deployment).status == states.UPDATING
     assert list_placed(deployment) == ["two"]
 
 
-def test_manually_stopped_remote_instance_is_not_redeployed(here: House, there: Provider) -> None:
-    deployment = running(here, there, spec={"failure_recovery": "redeploy"})
+def test_manually_stopped_remote_instance_is_not_redeployed(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     there.odd["shutdown"] = {"OK": True}
     request_allocation_stop(Allocation.objects.get(), actor=here.root.did, name="root")
     there.states, there.status = {"one": "terminated"}, "Completed"
-    reports(there, deployment)
+    deliver_report(there, deployment)
     lose_sites(deployment)
     assert again(deployment).status == states.COMPLETED
     assert Allocation.objects.get().status == "terminated"

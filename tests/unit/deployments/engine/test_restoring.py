@@ -22,18 +22,18 @@ from node.peers.rules.delivery import Unreachable
 from node.statements.presence import MachineOnline
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
-    Provider,
+    FakeProvider,
     again,
-    asks,
-    bids_in,
+    collect_bids,
     either_release,  # noqa: F401 - a fixture
-    running,
-    silent_for,
-    steps,
-    submitted,
-    take_work,
+    make_messages_due,
+    offer_capacity,
+    simulate_silence,
+    start_remote_deployment,
+    step_parts,
+    submit_deployment,
 )
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIMIT_S = 60.0
@@ -44,7 +44,7 @@ def set_limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
         monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, **changes))
 
 
-def simulate_restart(here: House, deployment: Deployment, seconds: float) -> None:
+def simulate_restart(here: LocalSite, deployment: Deployment, seconds: float) -> None:
     """Let the worker have been started so long ago, when the deployment was where it is."""
     at = timezone.now() - timedelta(seconds=seconds)
     record_node_event(here.node, WORKER_STARTED, MachineOnline())
@@ -52,12 +52,12 @@ def simulate_restart(here: House, deployment: Deployment, seconds: float) -> Non
     Deployment.objects.filter(pk=deployment.pk).update(updated_at=at - timedelta(seconds=1))
 
 
-def test_deployment_stuck_in_committing_is_placed_again(here: House, there: Provider) -> None:
+def test_deployment_stuck_in_committing_is_placed_again(here: LocalSite, there: FakeProvider) -> None:
     there.last = "commit"
-    deployment = submitted(here)
+    deployment = submit_deployment(here)
     deadline_at = deployment.deadline_at
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert deployment_advance(deployment.pk) == states.COMMITTING
     simulate_restart(here, deployment, NUMBERS.restore_committing_s / 2)
     assert deployment_advance(deployment.pk) == states.COMMITTING
@@ -66,11 +66,11 @@ def test_deployment_stuck_in_committing_is_placed_again(here: House, there: Prov
     assert deployment_advance(deployment.pk) == states.PREPARING
     assert (Part.objects.get().state, BidRequest.objects.count()) == (Part.State.REVERTING, 1)
     there.other.failures, there.last, there.status = [], "", "Failed"
-    asks(deployment)
+    make_messages_due(deployment)
     assert BidRequest.objects.latest("pk").asked == [there.other.did]
     there.status = "Provisioning"
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
     assert deployment.deadline_at == deadline_at
     assert (
@@ -81,11 +81,11 @@ def test_deployment_stuck_in_committing_is_placed_again(here: House, there: Prov
     )
 
 
-def test_deployment_continues_if_all_sites_have_confirmed(here: House, there: Provider) -> None:
+def test_deployment_continues_if_all_sites_have_confirmed(here: LocalSite, there: FakeProvider) -> None:
     there.last = "commit"
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     Part.objects.update(state=Part.State.ALLOCATED, observed_generation=F("generation"))
     simulate_restart(here, deployment, NUMBERS.restore_committing_s + 1)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
@@ -93,12 +93,12 @@ def test_deployment_continues_if_all_sites_have_confirmed(here: House, there: Pr
 
 @pytest.mark.parametrize("limit_s", [0.0, LIMIT_S])
 def test_deployment_stuck_in_provisioning_is_placed_again_if_a_timeout_is_set(
-    here: House, monkeypatch: pytest.MonkeyPatch, limit_s: float
+    here: LocalSite, monkeypatch: pytest.MonkeyPatch, limit_s: float
 ) -> None:
     set_limits(monkeypatch, restore_provisioning_s=limit_s)
-    take_work(here)
-    tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
-    deployment = world.submit(here.node, here.root, tree)
+    offer_capacity(here)
+    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
+    deployment = world.submit_ensemble(here.node, here.root, tree)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     instance = Allocation.objects.get(name="one")
     world.started(instance)
@@ -108,18 +108,20 @@ def test_deployment_stuck_in_provisioning_is_placed_again_if_a_timeout_is_set(
     assert instance.stopping is bool(limit_s)
     if limit_s:
         for row in Allocation.objects.exclude(status="terminated"):
-            world.ended(row, "stopped", None)
+            world.report_ended(row, "stopped", None)
         assert deployment_advance(deployment.pk) == states.PROVISIONING
         assert again(deployment).attempt == 2
         assert set(deployment.allocations.values_list("status", "desired")) == {("pending", "run")}
 
 
 def test_failed_deployment_is_not_retried_after_a_restart(
-    here: House, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_limits(monkeypatch, restore_provisioning_s=LIMIT_S)
-    take_work(here)
-    deployment = world.submit(here.node, here.root, world.ensemble({"one": world.allocation()}))
+    offer_capacity(here)
+    deployment = world.submit_ensemble(
+        here.node, here.root, world.make_ensemble({"one": world.make_allocation()})
+    )
     deployment_advance(deployment.pk)
     Allocation.objects.update(status="failed", reason="exit_code")
     simulate_restart(here, deployment, LIMIT_S + 1)
@@ -128,32 +130,32 @@ def test_failed_deployment_is_not_retried_after_a_restart(
 
 @pytest.mark.parametrize("limit_s", [0.0, LIMIT_S])
 def test_deployment_on_a_silent_site_fails_if_a_timeout_is_set(
-    here: House, there: Provider, monkeypatch: pytest.MonkeyPatch, limit_s: float
+    here: LocalSite, there: FakeProvider, monkeypatch: pytest.MonkeyPatch, limit_s: float
 ) -> None:
     set_limits(monkeypatch, restore_running_s=limit_s)
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     simulate_restart(here, deployment, LIMIT_S + 1)
-    silent_for(timedelta(seconds=LIMIT_S))  # it was heard of since the start
+    simulate_silence(timedelta(seconds=LIMIT_S))  # it was heard of since the start
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert silent_for(timedelta(seconds=2 * LIMIT_S)) == [deployment.pk]
+    assert simulate_silence(timedelta(seconds=2 * LIMIT_S)) == [deployment.pk]
     assert deployment_advance(deployment.pk) == (states.FAILED if limit_s else states.RUNNING)
     # It may run there still, and is stopped as soon as that can be said.
     there.other.failures, there.told = [], []
-    asks(deployment)
+    make_messages_due(deployment)
     assert there.told == (["revert"] if limit_s else ["state"])
 
 
-def test_abandoned_site_is_reported_once_while_the_rest_runs(here: House, there: Provider) -> None:
-    take_work(here)
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+def test_abandoned_site_is_reported_once_while_the_rest_runs(here: LocalSite, there: FakeProvider) -> None:
+    offer_capacity(here)
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
     }
-    deployment = submitted(here, allocations=allocations, nodes=nodes)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
+    collect_bids(deployment)
+    step_parts(deployment)
     world.started(Allocation.objects.get(name="two"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     gone = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)

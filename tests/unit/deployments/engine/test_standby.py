@@ -30,9 +30,15 @@ from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.engine.test_instances import Three, lose
-from tests.unit.deployments.engine.test_lost_machines import three, vanish
-from tests.unit.deployments.updating import changed, played, service, tree, worked
+from tests.unit.deployments.engine.test_instances import Three, lose_for_good
+from tests.unit.deployments.engine.test_lost_machines import mark_lost, three
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+    run_worker_step,
+)
 
 __all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -40,14 +46,14 @@ DATA = [{"type": "local", "src": "rows", "mount_destination": "/rows"}]
 
 
 def shop(version: int = 1, redundancy: int = 1, peer: str = "", **more: Any) -> dict[str, Any]:
-    ensemble = tree(db=service(**more), web=service(version, depends_on=["db"]))
+    ensemble = make_service_ensemble(db=make_service(**more), web=make_service(version, depends_on=["db"]))
     ensemble["nodes"]["here"] |= {"redundancy": redundancy} | ({"peer": peer} if peer else {})
     return ensemble
 
 
 def start_shop(host: Node, **options: Any) -> Deployment:
-    deployment = world.submit(host, world.make_owner(), shop(**options))
-    played(deployment)
+    deployment = world.submit_ensemble(host, world.make_owner(), shop(**options))
+    run_until_settled(deployment)
     assert deployment.status == states.RUNNING
     return deployment
 
@@ -65,7 +71,7 @@ def skip_round_pause(deployment: Deployment) -> None:
     pause = timedelta(seconds=NUMBERS.replace_pause_s + 1)
     deployment.bid_requests.update(created_at=F("created_at") - pause)
     Deployment.objects.update(updated_at=F("updated_at") - pause)
-    played(deployment)
+    run_until_settled(deployment)
 
 
 def timeline(deployment: Deployment) -> list[str]:
@@ -108,18 +114,18 @@ def test_standby_takes_over_without_bids_after_the_lease_of_the_primary_expires(
     deployment = start_shop(three[0], peer=three[1].peer_id if pinned else "")
     first, waiting = get_primary_node(deployment), list_spares(deployment)
     assert not list_unfenced_instances(first)
-    vanish(first)
-    played(deployment)
+    mark_lost(first)
+    run_until_settled(deployment)
     assert (get_primary_node(deployment), list_spares(deployment)) == (first, waiting)
     handle_node_heartbeat(first, timezone.now())
-    lose(first)
+    lose_for_good(first)
     assert deployment_advance(deployment.pk) == states.UPDATING
     assert [(instance, bool(instance.execution_id)) for instance in deployment.allocations] == [
         (waiting[0], True),
         (waiting[1], False),
     ]
     assert deployment.bid_requests.count() == 2
-    played(deployment)
+    run_until_settled(deployment)
     assert f"{first.name} is lost: the standby on {waiting[0].node.name} takes over here" in timeline(
         deployment
     )
@@ -144,8 +150,8 @@ def test_primary_lost_without_a_standby_is_redeployed_on_another_machine(three: 
     mark_node_draining(three[2], reason="a new disk", actor="", now=timezone.now())
     deployment = start_shop(three[0], peer=three[1].peer_id)
     Node.objects.update(draining_at=None)
-    lose(three[1])
-    played(deployment)
+    lose_for_good(three[1])
+    run_until_settled(deployment)
     assert (deployment.status, get_primary_node(deployment)) == (states.RUNNING, three[2])
 
 
@@ -155,7 +161,7 @@ def test_deployment_runs_with_a_missing_standby_and_reports_it_once(three: Three
     assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
     assert preview_next_step(deployment, timezone.now()).waits_for == ["a place for a standby of here"]
     rounds = deployment.attempt
-    played(deployment)
+    run_until_settled(deployment)
     assert deployment.attempt == rounds
     for _ in range(3):
         skip_round_pause(deployment)
@@ -176,12 +182,12 @@ def test_single_machine_site_reports_why_it_has_no_standby() -> None:
 
 
 def test_machine_that_fails_to_prepare_a_standby_is_skipped_for_one_round(three: Three) -> None:
-    deployment = world.submit(three[0], world.make_owner(), shop())
+    deployment = world.submit_ensemble(three[0], world.make_owner(), shop())
     while deployment_advance(deployment.pk) != states.RUNNING:
-        worked(deployment)
+        run_worker_step(deployment)
     broken = list_spares(deployment)[0]
-    world.ended(broken, "image_missing", None)
-    played(deployment)
+    world.report_ended(broken, "image_missing", None)
+    run_until_settled(deployment)
     skip_round_pause(deployment)
     assert (deployment.status, list_spares(deployment)) == (states.RUNNING, [])
     assert "image missing" in deployment.reason
@@ -193,10 +199,10 @@ def test_machine_that_fails_to_prepare_a_standby_is_skipped_for_one_round(three:
 def test_standbys_are_updated_after_the_new_version_is_up(three: Three) -> None:
     deployment = start_shop(three[0])
     before, db = list_spares(deployment), deployment.allocations.get(name="db")
-    changed(deployment, shop(2))
+    change_ensemble(deployment, shop(2))
     deployment_advance(deployment.pk)
     assert list_spares(deployment) == before
-    played(deployment)
+    run_until_settled(deployment)
     assert [instance.version.number for instance in list_spares(deployment)] == [2, 2]
     assert (deployment.allocations.get(name="db"), Reservation.objects.count()) == (db, 4)
 
@@ -205,13 +211,15 @@ def test_failed_update_rolls_back_without_using_the_standby(three: Three) -> Non
     deployment = start_shop(three[0], volumes=DATA)
     first, before = get_primary_node(deployment), list_spares(deployment)
     new = shop(volumes=DATA)
-    new["allocations"] = tree(db=service(2, volumes=DATA), web=service(2, depends_on=["db"]))["allocations"]
-    changed(deployment, new)
+    new["allocations"] = make_service_ensemble(
+        db=make_service(2, volumes=DATA), web=make_service(2, depends_on=["db"])
+    )["allocations"]
+    change_ensemble(deployment, new)
     while not (begun := deployment.allocations.filter(version__number=2).exclude(execution_id="")):
-        worked(deployment)
+        run_worker_step(deployment)
         deployment_advance(deployment.pk)
-    world.ended(begun[0], "exit_code", 1)
-    played(deployment)
+    world.report_ended(begun[0], "exit_code", 1)
+    run_until_settled(deployment)
     assert (deployment.version.number, get_primary_node(deployment), list_spares(deployment)) == (
         1,
         first,
@@ -224,26 +232,26 @@ def test_changing_redundancy_replaces_no_running_instance(three: Three) -> None:
     deployment = start_shop(three[0])
     serving = list(deployment.allocations)
     for number in (2, 1):
-        changed(deployment, shop(redundancy=number))
-        played(deployment)
+        change_ensemble(deployment, shop(redundancy=number))
+        run_until_settled(deployment)
         assert (list(deployment.allocations), len(list_spares(deployment))) == (serving, 2 * number)
 
 
 def test_stop_releases_standbys_and_start_recreates_them(three: Three) -> None:
     deployment = start_shop(three[0])
     request_deployment_stop(deployment, "shutdown")
-    played(deployment)
+    run_until_settled(deployment)
     assert (deployment.status, Reservation.objects.count()) == (states.COMPLETED, 0)
     desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
-    played(deployment)
+    run_until_settled(deployment)
     assert (deployment.status, len(list_spares(deployment))) == (states.RUNNING, 2)
 
 
 def test_workload_failure_does_not_activate_the_standby(three: Three) -> None:
     deployment = start_shop(three[0])
     for instance in deployment.allocations:
-        world.ended(instance, "exit_code", 1)
-    played(deployment)
+        world.report_ended(instance, "exit_code", 1)
+    run_until_settled(deployment)
     assert (deployment.status, Reservation.objects.count()) == (states.FAILED, 0)
 
 
@@ -253,7 +261,7 @@ def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
     handle_node_heartbeat(further, timezone.now(), starting=True)
     mark_node_draining(drained, reason="a new disk", actor="", now=timezone.now())
     assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
-    played(deployment)
+    run_until_settled(deployment)
     skip_round_pause(deployment)
     assert {instance.node for instance in list_spares(deployment)} == {further}
 
@@ -261,17 +269,17 @@ def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
 def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
     (warning,) = parse_submitted_file(shop(volumes=DATA)).parsed.all_warnings
     assert warning.message.startswith("a standby of here will not have what was written to /rows of db: ")
-    deployment = world.submit(three[0], world.make_owner(), shop(volumes=DATA))
+    deployment = world.submit_ensemble(three[0], world.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
-    played(deployment)
+    run_until_settled(deployment)
     assert (get_primary_node(deployment), {instance.node for instance in list_spares(deployment)}) == (
         three[1],
         {three[2]},
     )
     assert warning.message in timeline(deployment)
     assert [warning.message for warning in list_placement_warnings(deployment)] == [warning.message]
-    lose(three[1])
-    played(deployment)
+    lose_for_good(three[1])
+    run_until_settled(deployment)
     left = (
         f"the volume rows stays behind on {three[1].name}; on {three[2].name}, here begins with an empty one"
     )
@@ -279,10 +287,10 @@ def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
 
 
 def test_move_is_refused_while_an_activated_standby_has_not_started(three: Three) -> None:
-    deployment = world.submit(three[0], world.make_owner(), shop(volumes=DATA))
+    deployment = world.submit_ensemble(three[0], world.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
-    played(deployment)
-    lose(three[1])
+    run_until_settled(deployment)
+    lose_for_good(three[1])
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     with pytest.raises(Refusal, match=f"about to start on {three[2].name}: the volume rows stays behind"):
@@ -293,7 +301,7 @@ def test_the_quota_counts_standbys(three: Three) -> None:
     owner = world.make_owner()
     set_quota(owner, {"cpu_centicores": 75})
     with pytest.raises(Refusal, match="cores"):
-        world.submit(three[0], owner, shop())
+        world.submit_ensemble(three[0], owner, shop())
 
 
 def test_plan_and_price_count_only_placed_standbys(three: Three) -> None:
@@ -307,6 +315,6 @@ def test_plan_and_price_count_only_placed_standbys(three: Three) -> None:
     assert sum(reason.endswith("bids for a standby of here") for reason in reasons) == 1
     deployment = start_shop(three[0], redundancy=2)
     assert sum_hourly_price(deployment).words == plan.price.words == "2 EUR an hour"
-    lose(get_primary_node(deployment))
-    played(deployment)
+    lose_for_good(get_primary_node(deployment))
+    run_until_settled(deployment)
     assert sum_hourly_price(deployment).words == "1 EUR an hour"

@@ -15,26 +15,26 @@ from deployments.services.stop import request_deployment_stop
 from node.actors.invocation import invoke
 from node.models import Onboarding, PortReservation, Reservation
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def start(site: Site, pk: str, *names: str, who: Identity | None = None) -> dict[str, Any]:
+def start(site: BehaviorSite, pk: str, *names: str, who: Identity | None = None) -> dict[str, Any]:
     payload = {"ID": pk, "AllocationNames": list(names)}
     identity = who or site.alice
     path = "/dms/node/deployment/start"
     return invoke(identity=identity, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
-def start_allocations(site: Site, **kinds: str) -> dict[str, Allocation]:
+def start_allocations(site: BehaviorSite, **kinds: str) -> dict[str, Allocation]:
     """Return the running allocations of a deployment with a task or service for each name."""
-    tree = world.ensemble({name: world.allocation(kind) for name, kind in kinds.items()})
+    tree = world.make_ensemble({name: world.make_allocation(kind) for name, kind in kinds.items()})
     first = next(iter(kinds))
     tree["allocations"][first] |= {"executor": "docker", "execution": {"type": "docker", "image": "web:1"}}
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": first}]
-    pk = world.submit(site.node, site.alice, tree).pk
+    pk = world.submit_ensemble(site.node, site.alice, tree).pk
     deployment_advance(pk)
     rows = {row.name: row for row in Allocation.objects.filter(deployment=pk)}
     for row in rows.values():
@@ -43,12 +43,12 @@ def start_allocations(site: Site, **kinds: str) -> dict[str, Allocation]:
     return rows
 
 
-def test_a_stopped_service_starts_again_with_its_name_and_ports(site: Site) -> None:
+def test_a_stopped_service_starts_again_with_its_name_and_ports(site: BehaviorSite) -> None:
     web = start_allocations(site, web="service")["web"]
     deployment = Deployment.objects.get()
     request_deployment_stop(deployment, "enough")
     deployment_advance(deployment.pk)
-    world.ended(web, "stopped")
+    world.report_ended(web, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     assert not PortReservation.objects.exists()
 
@@ -64,45 +64,45 @@ def test_a_stopped_service_starts_again_with_its_name_and_ports(site: Site) -> N
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
 
 
-def test_a_failed_task_runs_again_and_a_completed_one_does_not(site: Site) -> None:
+def test_a_failed_task_runs_again_and_a_completed_one_does_not(site: BehaviorSite) -> None:
     rows = start_allocations(site, good="task", bad="task")
-    world.ended(rows["good"], "completed")
-    world.ended(rows["bad"], "exit_code", 3)
+    world.report_ended(rows["good"], "completed")
+    world.report_ended(rows["bad"], "exit_code", 3)
     pk = rows["bad"].deployment_id
     assert deployment_advance(pk) == states.FAILED
     assert start(site, pk)["Started"] == ["here.bad"]
     bad = Allocation.objects.get(name="bad")
     world.started(bad)
     assert deployment_advance(pk) == states.RUNNING
-    world.ended(bad, "completed")
+    world.report_ended(bad, "completed")
     assert deployment_advance(pk) == states.COMPLETED
     assert Allocation.objects.get(name="good").attempt == 1
     # Everything has completed, so all of it runs again.
     assert start(site, pk)["Started"] == ["here.bad", "here.good"]
 
 
-def test_starting_one_allocation_leaves_the_others_ended(site: Site) -> None:
+def test_starting_one_allocation_leaves_the_others_ended(site: BehaviorSite) -> None:
     rows = start_allocations(site, one="task", two="task")
     for row in rows.values():
-        world.ended(row, "exit_code", 3)
+        world.report_ended(row, "exit_code", 3)
     pk = rows["one"].deployment_id
     assert deployment_advance(pk) == states.FAILED
     start(site, pk, "one")
     assert Deployment.objects.get().status == states.RUNNING
     world.started(rows["one"])
-    world.ended(rows["one"], "completed")
+    world.report_ended(rows["one"], "completed")
     assert deployment_advance(pk) == states.FAILED
     assert Allocation.objects.get(name="two").attempt == 1
 
 
-def test_a_stopped_allocation_of_a_running_deployment_starts_again(site: Site) -> None:
+def test_a_stopped_allocation_of_a_running_deployment_starts_again(site: BehaviorSite) -> None:
     rows = start_allocations(site, one="service", two="service")
     pk = rows["one"].deployment_id
     payload = {"ID": pk, "AllocationName": "one"}
     invoke(
         identity=site.alice, path="/dms/node/allocation/stop", payload=payload, source="rest", node=site.node
     )
-    world.ended(rows["one"], "stopped")
+    world.report_ended(rows["one"], "stopped")
     assert deployment_advance(pk) == states.RUNNING
     assert start(site, pk)["Started"] == ["here.one"]
     assert start(site, pk)["Started"] == []
@@ -112,9 +112,9 @@ def test_a_stopped_allocation_of_a_running_deployment_starts_again(site: Site) -
     assert deployment_advance(pk) == states.RUNNING
 
 
-def test_start_without_capacity_is_refused_and_changes_nothing(site: Site) -> None:
+def test_start_without_capacity_is_refused_and_changes_nothing(site: BehaviorSite) -> None:
     web = start_allocations(site, web="task")["web"]
-    world.ended(web, "exit_code", 1)
+    world.report_ended(web, "exit_code", 1)
     assert deployment_advance(web.deployment_id) == states.FAILED
     Onboarding.objects.update(cpu_centicores=10)
     with pytest.raises(Refusal) as refused:
@@ -125,9 +125,11 @@ def test_start_without_capacity_is_refused_and_changes_nothing(site: Site) -> No
     assert Allocation.objects.get().status == "failed"
 
 
-def test_starting_a_never_placed_deployment_requests_bids_again(site: Site) -> None:
+def test_starting_a_never_placed_deployment_requests_bids_again(site: BehaviorSite) -> None:
     Onboarding.objects.update(cpu_centicores=10)
-    pk = world.submit(site.node, site.alice, world.ensemble({"one": world.allocation()})).pk
+    pk = world.submit_ensemble(
+        site.node, site.alice, world.make_ensemble({"one": world.make_allocation()})
+    ).pk
     assert deployment_advance(pk) == states.FAILED
     Onboarding.objects.update(cpu_centicores=200)
     assert start(site, pk)["Started"] == ["one"]
@@ -135,9 +137,9 @@ def test_starting_a_never_placed_deployment_requests_bids_again(site: Site) -> N
     assert deployment_advance(pk) == states.PROVISIONING
 
 
-def test_start_is_refused_for_other_users_and_for_jobs_of_other_sites(site: Site) -> None:
+def test_start_is_refused_for_other_users_and_for_jobs_of_other_sites(site: BehaviorSite) -> None:
     web = start_allocations(site, web="task")["web"]
-    world.ended(web, "completed")
+    world.report_ended(web, "completed")
     deployment_advance(web.deployment_id)
     with pytest.raises(Refusal) as refused:
         start(site, web.deployment_id, who=site.bob)

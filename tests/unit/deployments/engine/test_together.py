@@ -16,9 +16,14 @@ from deployments.models import Allocation, BidRequest, Deployment, Update
 from deployments.operations.change.scale import build_scale_change
 from deployments.rules import states
 from node.outside import OUTSIDE
-from tests.support.reports import allocation_prepared, due
+from tests.support.reports import get_due_instance, report_prepared
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ALICE = {"actor": "", "name": "alice"}
@@ -30,21 +35,21 @@ def disable_probe(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def group(version: int = 1, **more: Any) -> dict[str, Any]:
-    return tree(
-        train=service(version) | {"type": "task", "replicas": 3, "spread": True, "group": True} | more
+    return make_service_ensemble(
+        train=make_service(version) | {"type": "task", "replicas": 3, "spread": True, "group": True} | more
     )
 
 
 def submit(ensemble: dict[str, Any]) -> Deployment:
     first, *_ = (world.make_node() for _ in range(3))
-    row = world.submit(first, world.make_owner(), ensemble)
+    row = world.submit_ensemble(first, world.make_owner(), ensemble)
     deployment_advance(row.pk)
     return row
 
 
 def launch(ensemble: dict[str, Any]) -> Deployment:
     row = submit(ensemble)
-    played(row)
+    run_until_settled(row)
     assert row.status == states.RUNNING
     return row
 
@@ -55,9 +60,9 @@ def get_instance(name: str) -> Allocation:
 
 def prepare(row: Deployment, *names: str) -> None:
     for name in names:
-        claimed = due(get_instance(name).pk)
+        claimed = get_due_instance(get_instance(name).pk)
         assert claimed is not None
-        allocation_prepared(claimed)
+        report_prepared(claimed)
     deployment_advance(row.pk)
 
 
@@ -73,18 +78,18 @@ def list_running() -> list[tuple[str, int]]:
 
 def fail_instance(row: Deployment, name: str, cause: str = "exit_code") -> None:
     """Fail an instance, and skip the backoff."""
-    world.ended(get_instance(name), cause, 1)
+    world.report_ended(get_instance(name), cause, 1)
     skip_pauses(row)
 
 
 def skip_pauses(row: Deployment) -> None:
     """Let the pauses after failures and between rounds pass."""
-    played(row)
+    run_until_settled(row)
     Allocation.objects.update(ended_at=F("ended_at") - timedelta(seconds=20))
     Update.objects.update(changed_at=F("changed_at") - timedelta(seconds=20))
     Deployment.objects.update(created_at=F("created_at") - timedelta(seconds=20))
     BidRequest.objects.update(created_at=F("created_at") - timedelta(seconds=20))
-    played(row)
+    run_until_settled(row)
 
 
 def get_environment(name: str) -> list[str]:
@@ -113,8 +118,8 @@ def test_no_replica_starts_before_the_last_one_is_prepared() -> None:
 def test_no_replica_starts_if_one_cannot_be_prepared() -> None:
     row = submit(group())
     prepare(row, "train-1", "train-2")
-    world.ended(get_instance("train-3"), "image_missing", None)
-    played(row)
+    world.report_ended(get_instance("train-3"), "image_missing", None)
+    run_until_settled(row)
     assert (row.status, Allocation.objects.filter(started_at__isnull=False).count()) == (states.FAILED, 0)
 
 
@@ -135,14 +140,14 @@ def test_a_failed_replica_ends_its_group() -> None:
 
 def test_a_completed_replica_leaves_the_others_running() -> None:
     row = launch(group())
-    world.ended(get_instance("train-2"), "completed")
-    played(row)
+    world.report_ended(get_instance("train-2"), "completed")
+    run_until_settled(row)
     assert (row.status, list_running()) == (states.RUNNING, [("train-1", 1), ("train-3", 1)])
 
 
 def test_retry_reruns_the_whole_group_including_completed_replicas() -> None:
     row = launch(group(retry=1))
-    world.ended(get_instance("train-1"), "completed")
+    world.report_ended(get_instance("train-1"), "completed")
     fail_instance(row, "train-2")
     assert (row.status, list_running()) == (states.RUNNING, [("train-1", 2), ("train-2", 2), ("train-3", 2)])
     fail_instance(row, "train-3")
@@ -152,8 +157,8 @@ def test_retry_reruns_the_whole_group_including_completed_replicas() -> None:
 def test_service_group_respects_backoff_and_restart_limit() -> None:
     restart = {"max": 2, "within": "1h", "backoff": "5s"}
     row = launch(group(type="service", failure_recovery="one_for_one", restart=restart))
-    world.ended(get_instance("train-1"), "exit_code", 1)
-    played(row)
+    world.report_ended(get_instance("train-1"), "exit_code", 1)
+    run_until_settled(row)
     assert (row.status, list_running(), row.attempt) == (states.UPDATING, [], 1)
     fail_instance(row, "train-1")
     fail_instance(row, "train-2")
@@ -175,29 +180,29 @@ def test_restarting_one_replica_stops_all_before_any_starts() -> None:
         get_instance("train-3"), **ALICE
     )  # as after a change of their secret
     for name in ("train-1", "train-2"):
-        world.ended(get_instance(name), "stopped")
+        world.report_ended(get_instance(name), "stopped")
     deployment_advance(row.pk)
     assert Allocation.objects.count() == 3
-    played(row)
+    run_until_settled(row)
     assert [number for _, number in list_running()] == [2, 2, 2]
 
 
 def test_stop_and_start_of_one_replica_apply_to_the_group() -> None:
     ensemble = group()
-    ensemble["allocations"]["board"] = tree(board=service())["allocations"]["board"]
+    ensemble["allocations"]["board"] = make_service_ensemble(board=make_service())["allocations"]["board"]
     ensemble["nodes"]["here"]["allocations"].append("board")
     row = launch(ensemble)
     desired_state.request_allocation_stop(get_instance("train-2"), **ALICE)
-    played(row)
+    run_until_settled(row)
     assert list_running() == [("board", 1)]
     desired_state.request_allocation_start(get_instance("train-3"), **ALICE)
-    played(row)
+    run_until_settled(row)
     assert len(list_running()) == 4
 
 
 def test_starting_a_failed_deployment_runs_its_completed_replicas_too() -> None:
     row = launch(group())
-    world.ended(get_instance("train-1"), "completed")
+    world.report_ended(get_instance("train-1"), "completed")
     fail_instance(row, "train-2")
     assert len(desired_state.start_ended_deployment(row.pk, now=timezone.now(), **ALICE)) == 3
 
@@ -205,22 +210,22 @@ def test_starting_a_failed_deployment_runs_its_completed_replicas_too() -> None:
 @pytest.mark.parametrize("canary", [0, 1])
 def test_update_stops_all_replicas_once_all_successors_are_prepared(canary: int) -> None:
     row = launch(group(type="service"))
-    changed(row, group(2, type="service"), canary=canary)
+    change_ensemble(row, group(2, type="service"), canary=canary)
     deployment_advance(row.pk)
     prepare(row, "train-1", "train-2")
     assert not Allocation.objects.filter(desired="retire").exists()
     prepare(row, "train-3")
     for old in Allocation.objects.filter(desired="retire").order_by("name"):
         assert not Allocation.objects.filter(round=2, desired="run").exists()
-        world.ended(old, "stopped")
+        world.report_ended(old, "stopped")
         deployment_advance(row.pk)
     assert Allocation.objects.filter(round=2, desired="run").count() == 3
 
 
 def test_failed_update_rolls_back_the_whole_group() -> None:
     row = launch(group(type="service"))
-    changed(row, group(2, type="service", update={"monitor": "1m"}))
-    played(row)
+    change_ensemble(row, group(2, type="service", update={"monitor": "1m"}))
+    run_until_settled(row)
     fail_instance(row, "train-2")
     assert set(Allocation.objects.filter(status="running").values_list("version__number", "round")) == {
         (1, 3)
@@ -236,12 +241,12 @@ def test_resizing_a_group_replaces_all_replicas(size: int) -> None:
         f"DMS_GROUP_SIZE={size}" in spec.workload.document()["environment"]
         for spec in scaled.allocations.values()
     )
-    changed(row, group(type="service", replicas=size))
+    change_ensemble(row, group(type="service", replicas=size))
     deployment_advance(row.pk)
     assert not Allocation.objects.filter(desired="retire").exists()
     prepare(row, *scaled.allocations)
     assert Allocation.objects.filter(desired="retire").count() == 3
-    played(row)
+    run_until_settled(row)
     assert (row.status, list_running()) == (states.RUNNING, [(name, 2) for name in scaled.allocations])
 
 
@@ -249,15 +254,17 @@ def test_updating_one_replica_replaces_the_whole_group() -> None:
     row = launch(group(type="service"))
     ensemble = group(type="service")
     ensemble["nodes"]["here"]["peer"] = get_instance("train-1").node.peer_id
-    changed(row, ensemble)
+    change_ensemble(row, ensemble)
     skip_pauses(row)
     assert (row.status, len(list_running())) == (states.RUNNING, 3)
     assert 1 not in {number for _, number in list_running()}
 
 
 def shop(condition: str, **first: Any) -> dict[str, Any]:
-    document = tree(
-        db=service() | first, web=service(wait_for={"db": condition}), proxy=service(depends_on=["web"])
+    document = make_service_ensemble(
+        db=make_service() | first,
+        web=make_service(wait_for={"db": condition}),
+        proxy=make_service(depends_on=["web"]),
     )
     nodes = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web", "proxy"]}}
     return document | {"nodes": nodes, "spread": True}
@@ -265,26 +272,26 @@ def shop(condition: str, **first: Any) -> dict[str, Any]:
 
 def test_an_allocation_stands_by_until_a_task_on_another_machine_has_completed() -> None:
     row = submit(shop("completed", type="task", ready_when="completed"))
-    played(row)
+    run_until_settled(row)
     assert (row.status, list_dispatched(), get_instance("proxy").desired) == (
         states.PROVISIONING,
         {"db"},
         "standby",
     )
-    world.ended(get_instance("db"), "completed")
-    played(row)
+    world.report_ended(get_instance("db"), "completed")
+    run_until_settled(row)
     assert (row.status, list_dispatched()) == (states.RUNNING, {"web", "proxy"})
 
 
 def test_an_allocation_never_starts_if_the_task_on_another_machine_fails() -> None:
     row = submit(shop("completed", type="task", ready_when="completed"))
-    played(row)
+    run_until_settled(row)
     fail_instance(row, "db")
     assert (row.status, get_instance("web").started_at) == (states.FAILED, None)
 
 
 def test_group_without_retries_starts_again_after_a_gpu_fault() -> None:
     deployment = launch(group())
-    world.ended(get_instance("train-1"), "gpu_failed", 1)
+    world.report_ended(get_instance("train-1"), "gpu_failed", 1)
     fail_instance(deployment, "train-2")
     assert list_running() == [(f"train-{number}", 2) for number in (1, 2, 3)]

@@ -19,22 +19,29 @@ from deployments.placement.bids.services.bidding import compute_demand
 from deployments.rules import states
 from deployments.rules.versions import extract_allocations
 from node.outside import OUTSIDE
-from tests.support.reports import allocation_prepared, due
+from tests.support.reports import get_due_instance, report_prepared
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-class Shop:
+class UpdatingDeployment:
     """A deployment whose instances are prepared, started and stopped at once, and are up when a test says so."""
 
     def __init__(self, **services: dict[str, Any]) -> None:
-        self.row = world.submit(world.make_node(cpu_centicores=400), world.make_owner(), tree(**services))
-        played(self.row)
+        self.row = world.submit_ensemble(
+            world.make_node(cpu_centicores=400), world.make_owner(), make_service_ensemble(**services)
+        )
+        run_until_settled(self.row)
 
     def apply(self, canary: int = 0, **services: dict[str, Any]) -> None:
-        changed(self.row, tree(**services), canary=canary)
+        change_ensemble(self.row, make_service_ensemble(**services), canary=canary)
         self.step()
 
     def step(self) -> None:
@@ -46,9 +53,9 @@ class Shop:
         done = False
         for instance in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
             if instance.desired in states.UNWANTED:
-                done = world.ended(instance, "stopped")
-            elif instance.desired == "standby" and (claimed := due(instance.pk)):
-                allocation_prepared(claimed)
+                done = world.report_ended(instance, "stopped")
+            elif instance.desired == "standby" and (claimed := get_due_instance(instance.pk)):
+                report_prepared(claimed)
                 done = True
             elif instance.execution_id and instance.status == "pending" and not instance.restart_at:
                 done = world.started(instance)
@@ -69,7 +76,7 @@ class Shop:
         self.step()
 
     def ends(self, name: str, cause: str = "exit_code") -> None:
-        world.ended(self.newest(name), cause, int(cause == "exit_code"))
+        world.report_ended(self.newest(name), cause, int(cause == "exit_code"))
         self.step()
 
     def later(self, seconds: float) -> None:
@@ -100,12 +107,12 @@ def disable_probe(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def replicated_service(version: int, rollback: dict[str, Any] | None = None, **update: Any) -> dict[str, Any]:
     back = {"rollback": rollback} if rollback else {}
-    return service(version, replicas=3, update={"order": "stop-first"} | update, **back)
+    return make_service(version, replicas=3, update={"order": "stop-first"} | update, **back)
 
 
 def test_start_first_keeps_serving_until_the_successor_is_up_and_logs_each_step() -> None:
-    shop = Shop(web=service())
-    shop.apply(web=service(2))
+    shop = UpdatingDeployment(web=make_service())
+    shop.apply(web=make_service(2))
     assert (shop.running(), shop.newest("web").current) == ("web:1 web:2", False)
     assert (shop.row.reason, shop.waits_for()) == ("updating to version 2", ["the readiness of here.web"])
     shop.up("web")
@@ -119,18 +126,18 @@ def test_start_first_keeps_serving_until_the_successor_is_up_and_logs_each_step(
 
 
 def test_failed_successor_keeps_a_separate_log() -> None:
-    shop = Shop(web=service(failure_recovery="one_for_one"))
-    shop.apply(web=service(2))
+    shop = UpdatingDeployment(web=make_service(failure_recovery="one_for_one"))
+    shop.apply(web=make_service(2))
     shop.ends("web")
     failed = shop.newest("web")
     assert shop.row.updates.get().reasons[0]["hint"].endswith(f"here.web~{failed.round}")
-    world.ended(shop.row.allocations.get(), "exit_code", 1)
+    world.report_ended(shop.row.allocations.get(), "exit_code", 1)
     assert shop.row.allocations.get().attempt == failed.attempt + 1
 
 
 def test_stop_first_stops_the_old_instance_once_its_successor_is_prepared() -> None:
-    shop = Shop(web=service())
-    changed(shop.row, tree(web=service(2, update={"order": "stop-first"})))
+    shop = UpdatingDeployment(web=make_service())
+    change_ensemble(shop.row, make_service_ensemble(web=make_service(2, update={"order": "stop-first"})))
     deployment_advance(shop.row.pk)
     shop.row.refresh_from_db()
     assert (shop.running(), shop.waits_for()) == ("web:1", ["the preparation of here.web"])
@@ -144,13 +151,13 @@ def test_stop_first_stops_the_old_instance_once_its_successor_is_prepared() -> N
     [(1, "web-1:2 web-2:1 web-3:1"), (2, "web-1:2 web-2:2 web-3:1"), (0, "web-1:2 web-2:2 web-3:2")],
 )
 def test_parallelism_limits_how_many_replicas_are_replaced_at_once(parallelism: int, running: str) -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2, parallelism=parallelism))
     assert shop.running() == running
 
 
 def test_delay_applies_between_replicas_but_not_after_the_last() -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2, parallelism=2, delay="30s"))
     shop.up("web-1", "web-2")
     shop.later(20)
@@ -162,8 +169,8 @@ def test_delay_applies_between_replicas_but_not_after_the_last() -> None:
 
 @pytest.mark.parametrize("crashes", [False, True])
 def test_crash_within_the_monitor_period_fails_the_update(crashes: bool) -> None:
-    shop = Shop(web=service())
-    shop.apply(web=service(2, update={"monitor": "60s"}, failure_recovery="one_for_one"))
+    shop = UpdatingDeployment(web=make_service())
+    shop.apply(web=make_service(2, update={"monitor": "60s"}, failure_recovery="one_for_one"))
     shop.up("web")
     shop.later(50)
     assert (shop.running(), shop.waits_for()) == ("web:2", ["the end of the monitoring of here.web"])
@@ -176,7 +183,7 @@ def test_crash_within_the_monitor_period_fails_the_update(crashes: bool) -> None
 
 
 def test_failure_rolls_back_by_default_starting_with_the_failed_replica() -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2))
     shop.up("web-1")
     shop.ends("web-2")
@@ -188,7 +195,7 @@ def test_failure_rolls_back_by_default_starting_with_the_failed_replica() -> Non
 
 
 def test_failure_action_pause_halts_the_update_until_a_user_acts() -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2, failure_action="pause"))
     shop.ends("web-1")
     shop.later(3600)
@@ -206,7 +213,7 @@ def test_failure_action_pause_halts_the_update_until_a_user_acts() -> None:
 def test_continue_tolerates_all_failures_and_max_failure_ratio_only_some(
     policy: dict[str, Any], state: str
 ) -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2, **policy))
     shop.ends("web-1")
     assert (shop.running(), shop.state) == ("web-2:2 web-3:1", "rolling")
@@ -216,7 +223,7 @@ def test_continue_tolerates_all_failures_and_max_failure_ratio_only_some(
 
 def test_rollback_uses_the_rollback_policy() -> None:
     back = {"parallelism": 0, "order": "start-first"}
-    shop = Shop(web=replicated_service(1, back))
+    shop = UpdatingDeployment(web=replicated_service(1, back))
     shop.apply(web=replicated_service(2, back, parallelism=2))
     shop.up("web-1", "web-2")
     shop.wish(cancel_update)
@@ -224,7 +231,7 @@ def test_rollback_uses_the_rollback_policy() -> None:
 
 
 def test_failed_rollback_keeps_working_instances_and_is_reported() -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(web=replicated_service(2, parallelism=0))
     shop.up("web-1", "web-2")
     shop.ends("web-3")
@@ -236,8 +243,8 @@ def test_failed_rollback_keeps_working_instances_and_is_reported() -> None:
 
 
 def test_failed_rollback_keeps_a_service_that_the_new_version_added() -> None:
-    shop = Shop(web=replicated_service(1))
-    shop.apply(web=replicated_service(2, parallelism=0), cache=service())
+    shop = UpdatingDeployment(web=replicated_service(1))
+    shop.apply(web=replicated_service(2, parallelism=0), cache=make_service())
     shop.up("web-1", "web-2", "cache")
     shop.ends("web-3")
     shop.ends("web-3")
@@ -248,7 +255,7 @@ def test_failed_rollback_keeps_a_service_that_the_new_version_added() -> None:
 
 
 def test_a_canary_waits_for_promote() -> None:
-    shop = Shop(web=replicated_service(1))
+    shop = UpdatingDeployment(web=replicated_service(1))
     shop.apply(canary=1, web=replicated_service(2))
     shop.up("web-1")
     shop.later(3600)
@@ -264,12 +271,12 @@ def test_a_canary_waits_for_promote() -> None:
 def test_update_waits_for_indirect_dependencies() -> None:
     def version(number: int) -> dict[str, dict[str, Any]]:
         return {
-            "db": service(number),
-            "api": service(depends_on=["db"]),
-            "web": service(number, depends_on=["api"]),
+            "db": make_service(number),
+            "api": make_service(depends_on=["db"]),
+            "web": make_service(number, depends_on=["api"]),
         }
 
-    shop = Shop(**version(1))
+    shop = UpdatingDeployment(**version(1))
     shop.apply(**version(2))
     assert shop.running() == "api:1 db:1 db:2 web:1"
     shop.up("db")
@@ -277,8 +284,8 @@ def test_update_waits_for_indirect_dependencies() -> None:
 
 
 def test_successor_that_exits_with_0_does_not_replace_a_service() -> None:
-    shop = Shop(web=service())
-    new = service(2)
+    shop = UpdatingDeployment(web=make_service())
+    new = make_service(2)
     new["execution"]["restart_policy"] = "on-failure"
     shop.apply(web=new)
     shop.ends("web", "completed")
@@ -286,25 +293,31 @@ def test_successor_that_exits_with_0_does_not_replace_a_service() -> None:
 
 
 def test_unready_update_rolls_back_at_its_deadline() -> None:
-    shop = Shop(web=service())
-    shop.apply(web=service(2))
+    shop = UpdatingDeployment(web=make_service())
+    shop.apply(web=make_service(2))
     shop.later(601)
     assert (shop.running(), shop.state) == ("web:1", "undone")
     assert shop.row.updates.get().reason == "not ready within 10 min: here.web had started, but was not up"
 
 
 def test_demand_of_a_service_can_be_computed_without_its_dependencies() -> None:
-    ensemble, _ = world.parse_or_refuse(tree(db=service(), web=service(depends_on=["db"])))
+    ensemble, _ = world.parse_or_refuse(
+        make_service_ensemble(db=make_service(), web=make_service(depends_on=["db"]))
+    )
     assert len(compute_demand(extract_allocations(ensemble, ["web"])).parts) == 1
 
 
 def test_failing_update_during_the_launch_rolls_back() -> None:
-    row = world.submit(
-        world.make_node(), world.make_owner(), tree(db=service(), web=service(depends_on=["db"]))
+    row = world.submit_ensemble(
+        world.make_node(),
+        world.make_owner(),
+        make_service_ensemble(db=make_service(), web=make_service(depends_on=["db"])),
     )
     deployment_advance(row.pk)
     world.started(db := row.allocations.get(name="db"))
-    changed(row, tree(db=service(), web=service(2, cores=900, depends_on=["db"])))
-    played(row)
+    change_ensemble(
+        row, make_service_ensemble(db=make_service(), web=make_service(2, cores=900, depends_on=["db"]))
+    )
+    run_until_settled(row)
     assert (row.status, row.version.number, row.updates.get().state) == ("Running", 1, "undone")
     assert "900 cores" in row.updates.get().reason and row.allocations.get(name="db", status="running") == db

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from bench.sim.homes import OUTAGES, Homes
-from tests.support.examples import search_seed
+from tests.support.examples import get_search_seed
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
 
 
 def test_every_task_finishes_once_and_no_service_stays_down():
-    homes = Homes(search_seed())
+    homes = Homes(get_search_seed())
     homes.run(hours=7 * 24)
 
     assert set(homes.outages) == set(OUTAGES) and len(homes.tasks) > 20

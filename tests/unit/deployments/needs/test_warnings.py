@@ -22,26 +22,26 @@ from node.actors.impact import UNKNOWN, Impact
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Onboarding, Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.sleep.test_sleep import notebook, running, unmeasured
+from tests.unit.deployments.operations.sleep.test_sleep import make_notebook, start_notebook, unmeasured
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import played, service, tree
+from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 
 __all__ = ["site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 SLEEPER = "the sleeping deployment lab of alice: "
 
 
-def run(caller, path, *, ask_first=False, **payload):
+def collect_warnings(caller, path, *, ask_first=False, **payload):
     impact = Impact(ask_first)
     invoke(identity=caller, path=f"/dms/{path}", payload=payload, source="rest", impact=impact)
     return impact.warnings
 
 
-def decline(caller, path, **payload):
+def decline_command(caller, path, **payload):
     """Return the warnings of a command that asks first, and so changes nothing."""
     with pytest.raises(Refusal) as raised:
-        run(caller, path, ask_first=True, **payload)
+        collect_warnings(caller, path, ask_first=True, **payload)
     assert raised.value.code == "affects_work", raised.value.detail_with_hint
     return "\n".join(raised.value.to_problem()["AffectedWork"])
 
@@ -60,18 +60,18 @@ def keep_container(deployment):
 
 
 def schedule(site, allocation, **fields):
-    ensemble = tree(job=allocation | {"type": "task"})
+    ensemble = make_service_ensemble(job=allocation | {"type": "task"})
     site.ask(site.alice, "schedule/set", When="@daily", Name="nightly", Ensemble=ensemble, **fields)
 
 
 def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_declined(
     site, django_capture_on_commit_callbacks
 ):
-    run(site.admin, "allowance/give", Allowance="privileged", For=["alice"])
+    collect_warnings(site.admin, "allowance/give", Allowance="privileged", For=["alice"])
     site.ask(site.alice, "secret/set", Name="KEY", Secret="a value")
-    lab = service(cores=1.5)
+    lab = make_service(cores=1.5)
     lab["execution"] |= {"privileged": True, "environment": ["KEY=${secret:KEY}"]}
-    keep_container(fall_asleep(running(site, notebook(lab=lab))))
+    keep_container(fall_asleep(start_notebook(site, make_notebook(lab=lab))))
     commands = [
         (site.admin, "user/disable", {"Name": "alice"}, "is closed"),
         (site.admin, "user/role", {"Name": "alice", "Role": "viewer"}, "deployment/start"),
@@ -84,36 +84,36 @@ def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_decline
     ]
     for caller, path, payload, loss in commands:
         with django_capture_on_commit_callbacks() as effects:
-            warning = decline(caller, path, **payload)
+            warning = decline_command(caller, path, **payload)
         assert warning.startswith(SLEEPER) and loss in warning, path
-        assert decline(caller, path, **payload) == warning
+        assert decline_command(caller, path, **payload) == warning
         assert not [effect for effect in effects if "workers.tasks" in repr(effect)]
     with pytest.raises(Refusal, match="is used by"):
-        run(site.alice, "node/deployment/secret/delete", Name="KEY")
+        collect_warnings(site.alice, "node/deployment/secret/delete", Name="KEY")
     assert "container of lab is deleted" in preview_leaving(site.node)[0]
     assert preview_site_end(purge=True) == [f"{SLEEPER}it is deleted with its kept containers"]
     assert Onboarding.objects.exists() and KeptContainer.objects.exists()
 
 
 def test_only_new_losses_are_reported(site):
-    fall_asleep(running(site))
-    schedule(site, service())
+    fall_asleep(start_notebook(site))
+    schedule(site, make_service())
     assert start_needs_watch(list({finder for row in AT_RISK.values() for finder in row}), site.admin)() == []
-    assert run(site.admin, "user/disable", ask_first=True, Name="bob") == []
-    assert len(run(site.admin, "node/quota/set", Identity="alice", Cores=1)) == 1
-    assert run(site.admin, "node/quota/set", ask_first=True, Identity="alice", Cores=1.25) == []
+    assert collect_warnings(site.admin, "user/disable", ask_first=True, Name="bob") == []
+    assert len(collect_warnings(site.admin, "node/quota/set", Identity="alice", Cores=1)) == 1
+    assert collect_warnings(site.admin, "node/quota/set", ask_first=True, Identity="alice", Cores=1.25) == []
 
 
 def test_declined_role_leaves_no_cached_token(site):
-    schedule(site, service())
-    decline(site.admin, "user/role", Name="alice", Role="viewer")
-    run(site.admin, "user/role", Name="alice", Role="operator")
+    schedule(site, make_service())
+    decline_command(site.admin, "user/role", Name="alice", Role="viewer")
+    collect_warnings(site.admin, "user/role", Name="alice", Role="operator")
     assert authorize(site.alice, "/dms/node/deployment/new").allowed
 
 
 def test_smaller_offer_affects_only_work_without_another_machine(site):
-    fall_asleep(running(site))
-    schedule(site, service(cores=1.5))
+    fall_asleep(start_notebook(site))
+    schedule(site, make_service(cores=1.5))
     world.make_node()
     recheck = start_needs_watch(AT_RISK["/dms/node/onboarding/onboard"], site.admin)
     Onboarding.objects.filter(node=site.node).update(cpu_centicores=100)
@@ -123,26 +123,26 @@ def test_smaller_offer_affects_only_work_without_another_machine(site):
 
 
 def test_service_outside_its_hours_appears_once_in_the_warnings(site):
-    deployment = running(site, notebook() | {"hours": "mon-sun 08:00-18:00"})
+    deployment = start_notebook(site, make_notebook() | {"hours": "mon-sun 08:00-18:00"})
     advance_schedule(Schedule.objects.get().pk, timezone.now().replace(hour=20) + timedelta(days=1))
-    played(deployment)
-    assert run(site.admin, "user/disable", Name="alice") == [
+    run_until_settled(deployment)
+    assert collect_warnings(site.admin, "user/disable", Name="alice") == [
         "the paused deployment lab of alice: the account of alice is closed"
     ]
 
 
 def test_offboarding_warns_about_evicted_work(site):
-    deployment = running(site)
-    run(site.admin, "node/drain", NoticeSeconds=0)
-    played(deployment)
-    assert "waiting deployment lab of alice" in decline(site.admin, "node/onboarding/offboard")
+    deployment = start_notebook(site)
+    collect_warnings(site.admin, "node/drain", NoticeSeconds=0)
+    run_until_settled(deployment)
+    assert "waiting deployment lab of alice" in decline_command(site.admin, "node/onboarding/offboard")
 
 
 def test_leaving_a_team_warns_about_losing_its_registry_login(site):
-    run(site.admin, "organisation/new", Name="uni")
-    run(site.admin, "team/new", Name="uni/ml")
-    run(site.admin, "organisation/member", Organisation="uni", User="alice", Level="member")
-    run(site.admin, "team/member", Team="uni/ml", User="alice", Role="deployer")
+    collect_warnings(site.admin, "organisation/new", Name="uni")
+    collect_warnings(site.admin, "team/new", Name="uni/ml")
+    collect_warnings(site.admin, "organisation/member", Organisation="uni", User="alice", Level="member")
+    collect_warnings(site.admin, "team/member", Team="uni/ml", User="alice", Role="deployer")
     site.ask(
         site.admin,
         "secret/set",
@@ -150,71 +150,76 @@ def test_leaving_a_team_warns_about_losing_its_registry_login(site):
         Secret="user:password",
         Team="uni/ml",
     )
-    schedule(site, service())
-    assert "docker.io" in decline(site.admin, "team/member", Team="uni/ml", User="alice", Role="")
-    assert "schedule nightly" in decline(site.admin, "team/remove", Name="uni/ml")
+    schedule(site, make_service())
+    assert "docker.io" in decline_command(site.admin, "team/member", Team="uni/ml", User="alice", Role="")
+    assert "schedule nightly" in decline_command(site.admin, "team/remove", Name="uni/ml")
 
 
 def test_work_of_others_is_only_counted(site):
     dataset = Dataset.objects.create(owner=site.bob, name="scans", for_site=True)
     dataset.versions.create(number=1, state="ready", digest="a" * 64, size_bytes=1)
-    reader = service()
+    reader = make_service()
     reader["execution"]["files"] = [{"path": "/data", "dataset": "scans"}]
     schedule(site, reader)
     namesake = Dataset.objects.create(owner=site.admin, name="scans", for_site=True)
     namesake.versions.create(number=1, state="ready", digest="b" * 64, size_bytes=1)
-    assert "schedule nightly" in decline(site.admin, "node/volume/dataset/withdraw", Name="bob/scans")
-    assert run(site.bob, "node/volume/dataset/withdraw", Name="scans") == [
+    assert "schedule nightly" in decline_command(site.admin, "node/volume/dataset/withdraw", Name="bob/scans")
+    assert collect_warnings(site.bob, "node/volume/dataset/withdraw", Name="scans") == [
         "this affects 1 of the deployments, schedules and arrays that you may not see"
     ]
 
 
 def test_deleting_an_unnamed_volume_warns_about_its_sleeping_deployment(site):
-    deployment = fall_asleep(running(site))
+    deployment = fall_asleep(start_notebook(site))
     origin = {"deployment_name": "lab", "deployment_key": deployment.pk, "allocation_name": "lab"}
     Volume.objects.create(
         node=site.node, owner=site.alice, folder="f", name="v1", destination="/db", **origin
     )
     assert (
-        decline(site.alice, "node/volume/delete", Name="v1") == f"{SLEEPER}it loses the volume at /db of lab"
+        decline_command(site.alice, "node/volume/delete", Name="v1")
+        == f"{SLEEPER}it loses the volume at /db of lab"
     )
 
 
 def test_stopping_a_predecessor_warns_about_jobs_that_need_its_success(site):
-    job = world.ensemble({"job": world.allocation()})
-    first = running(site, job, name="prepare")
+    job = world.make_ensemble({"job": world.make_allocation()})
+    first = start_notebook(site, job, name="prepare")
     for name, any_end in (("train", False), ("clean", True)):
-        world.submit(site.node, site.alice, job, name=name, after=[After(name=first.pk, any_end=any_end)])
-    assert run(site.alice, "node/deployment/shutdown", ID=first.pk) == [
+        world.submit_ensemble(
+            site.node, site.alice, job, name=name, after=[After(name=first.pk, any_end=any_end)]
+        )
+    assert collect_warnings(site.alice, "node/deployment/shutdown", ID=first.pk) == [
         "the waiting deployment train of alice: it waits for prepare, which is stopped"
     ]
 
 
 def test_stopping_or_deleting_a_deployment_warns_about_its_scheduled_command(site):
-    shop = running(site, tree(db=service(), web=service(depends_on=["db"])), name="shop")
+    shop = start_notebook(
+        site, make_service_ensemble(db=make_service(), web=make_service(depends_on=["db"])), name="shop"
+    )
     command = {"ID": "shop", "Service": "web", "Command": ["tidy"]}
     site.ask(site.alice, "schedule/set", When="@daily", Name="tidy", OneOff=command)
-    assert "depends on db of shop" in run(site.alice, "node/deployment/shutdown", ID="shop")[0]
-    played(shop)
-    assert "schedule tidy" in decline(site.alice, "node/deployment/delete", ID="shop")
+    assert "depends on db of shop" in collect_warnings(site.alice, "node/deployment/shutdown", ID="shop")[0]
+    run_until_settled(shop)
+    assert "schedule tidy" in decline_command(site.alice, "node/deployment/delete", ID="shop")
 
 
 def test_prune_and_delete_name_kept_containers(site):
-    deployment = running(site)
+    deployment = start_notebook(site)
     site.ask(site.alice, "shutdown", ID="lab")
-    played(keep_container(deployment))
-    assert "stopped deployment lab" in decline(site.alice, "node/deployment/prune", All=True)
+    run_until_settled(keep_container(deployment))
+    assert "stopped deployment lab" in decline_command(site.alice, "node/deployment/prune", All=True)
     assert site.ask(site.alice, "delete", ID="lab")["KeptContainers"] == ["lab"]
 
 
 def test_unreadable_work_does_not_block_a_command(site):
-    schedule(site, service())
+    schedule(site, make_service())
     Schedule.objects.update(ensemble={"allocations": 7})
-    assert run(site.admin, "user/disable", Name="alice") == [UNKNOWN]
+    assert collect_warnings(site.admin, "user/disable", Name="alice") == [UNKNOWN]
 
 
 def test_rest_and_dashboard_warn_and_continue(site, client):
-    schedule(site, service())
+    schedule(site, make_service())
     client.force_login(site.admin.user)
 
     def disable(**headers):

@@ -40,7 +40,7 @@ def tree(*places: Node) -> dict[str, Any]:
     names = [f"web{number}" for number in range(len(places))]
     return {
         "allocations": {
-            name: world.allocation("service", executor="docker", execution=web) for name in names
+            name: world.make_allocation("service", executor="docker", execution=web) for name in names
         },
         "nodes": {
             f"n{name}": {
@@ -62,7 +62,9 @@ def told(row: Allocation) -> dict[str, str]:
 def test_allocations_on_machines_of_one_site_get_each_others_addresses(
     machines: list[Node], places: tuple[int, int]
 ) -> None:
-    deployment = world.submit(machines[0], world.make_owner(), tree(*(machines[number] for number in places)))
+    deployment = world.submit_ensemble(
+        machines[0], world.make_owner(), tree(*(machines[number] for number in places))
+    )
     deployment_advance(deployment.pk)
     rows = list(deployment.allocations.order_by("name"))
     assert [row.node for row in rows] == [machines[number] for number in places]
@@ -78,7 +80,7 @@ def test_host_machine_uses_the_published_address_of_the_site(
     machines: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
-    deployment = world.submit(machines[0], world.make_owner(), tree(*machines[:2]))
+    deployment = world.submit_ensemble(machines[0], world.make_owner(), tree(*machines[:2]))
     deployment_advance(deployment.pk)
     found = told(deployment.allocations.get(name="web0"))
     assert (found["DMS_WEB0_HOST"], found["DMS_WEB1_HOST"]) == ("dms.example.org", "10.0.0.1")

@@ -24,17 +24,17 @@ from node.capability.rules.location import Coordinates
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.placement.bids.test_rounds import able, apart
-from tests.unit.deployments.played_site import Provider, known, submitted
+from tests.unit.deployments.placement.bids.test_rounds import make_two_site_ensemble, offer_own_capacity
+from tests.unit.deployments.played_site import FakeProvider, register_provider, submit_deployment
 from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import House, house
-from tests.unit.node.other_site import reachable
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.other_site import make_reachable
 
 databases = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 BERLIN, PARIS, SYDNEY = (52.5, 13.4), (48.9, 2.4), (-33.9, 151.2)
 ENSEMBLE, _ = parse_or_refuse(
     {
-        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
         "nodes": {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}},
         "edges": [{"S": "n", "T": "m", "rtt": 40}],
     }
@@ -117,24 +117,24 @@ def test_bidder_with_false_nearby_coordinates_does_not_win_unmeasured() -> None:
 
 
 @pytest.fixture
-def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
+def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @databases
 @pytest.mark.parametrize(("where", "measured"), [(SYDNEY, 0), (PARIS, 1), (None, 1)])
 def test_round_measures_only_links_that_distance_allows(
-    here: House, where: Coordinates | None, measured: int
+    here: LocalSite, where: Coordinates | None, measured: int
 ) -> None:
     place = {"continent": "Europe", "country": "DE", "city": "Berlin"}
     Node.objects.update(observed_location={"place": place, "coordinates": list(BERLIN)})
-    able(here)
-    there = Provider(coordinates=where)
-    with reachable(there.other):
-        known(here, there)
-        submitted(here, **apart(here, there, {"rtt": 40}))
+    offer_own_capacity(here)
+    there = FakeProvider(coordinates=where)
+    with make_reachable(there.other):
+        register_provider(here, there)
+        submit_deployment(here, **make_two_site_ensemble(here, there, {"rtt": 40}))
         request = BidRequest.objects.get()
         offered = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
         record_site_bids(request, Peer.objects.get(), {"Bids": offered})

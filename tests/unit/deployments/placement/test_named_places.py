@@ -19,9 +19,15 @@ from node.peers.selectors.machines import MachineNames
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import CHANGING, Provider, bids_in, steps, take_work
-from tests.unit.node.doorway import House
-from tests.unit.node.other_site import Other
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    FakeProvider,
+    collect_bids,
+    offer_capacity,
+    step_parts,
+)
+from tests.unit.node.doorway import LocalSite
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -34,16 +40,16 @@ def release() -> str:
 def write_ensemble(kind: str = "service", node: dict[str, Any] | None = None, **root: Any) -> str:
     nodes = {"n": {"allocations": ["one"], **(node or {})}}
     return json.dumps(
-        {"version": "V1", "allocations": {"one": world.allocation(kind)}, "nodes": nodes} | root
+        {"version": "V1", "allocations": {"one": world.make_allocation(kind)}, "nodes": nodes} | root
     )
 
 
-def call(here: House, path: str, **payload: Any) -> Any:
+def call(here: LocalSite, path: str, **payload: Any) -> Any:
     return invoke(identity=here.root, path=f"/dms/node/{path}", payload=payload, source="rest").wire()
 
 
-def add_second_machine(there: Provider) -> str:
-    second = Other()
+def add_second_machine(there: FakeProvider) -> str:
+    second = FakeSite()
     peers = {there.peer_id: there.other.did, second.actor.host: second.did}
     upsert_peer(there.other.record(peers=peers), Peer.Via.JOINED)
     return second.actor.host
@@ -70,7 +76,7 @@ def test_each_listed_name_resolves_to_its_machine(here, there):
     add_second_machine(there)
     resolve_any_site_node(there.peer_id)
     for name in (here.node.name, "twin", "twin", "", here.node.peer_id, there.other.did):
-        upsert_peer(Other(name=name).record(), Peer.Via.HELLO)
+        upsert_peer(FakeSite(name=name).record(), Peer.Via.HELLO)
     names = MachineNames()
     for peer in Peer.objects.all():
         for peer_id in peer.record["peers"]:
@@ -81,7 +87,7 @@ def test_each_listed_name_resolves_to_its_machine(here, there):
 
 
 def test_a_name_of_two_sites_is_refused_with_the_choices(here, there):
-    stranger = Other(name=there.other.name)
+    stranger = FakeSite(name=there.other.name)
     upsert_peer(stranger.record(), Peer.Via.HELLO)
     for resolve in (resolve_any_site_node, lambda name: parse_submitted_file(write_ensemble(), on=name)):
         with pytest.raises(Refusal) as caught:
@@ -91,7 +97,7 @@ def test_a_name_of_two_sites_is_refused_with_the_choices(here, there):
 
 @pytest.mark.parametrize("machines", [1, 2])
 def test_work_goes_to_the_named_site_although_this_one_has_capacity(here, there, machines):
-    take_work(here)
+    offer_capacity(here)
     if machines == 2:
         add_second_machine(there)
     request = {"Ensemble": write_ensemble(), "On": there.other.name}
@@ -100,15 +106,15 @@ def test_work_goes_to_the_named_site_although_this_one_has_capacity(here, there,
     ]
     deployment = Deployment.objects.get(pk=call(here, "deployment/new", **request)["EnsembleID"])
     deployment_advance(deployment.pk)
-    bid_request = bids_in(deployment)
+    bid_request = collect_bids(deployment)
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     assert deployment.allocations.get().node.peer_id == there.peer_id
     assert there.committed and '"site"' not in json.dumps(there.committed), (
         "earlier releases refuse the field"
     )
     if machines == 2:
-        stranger = upsert_peer(Other(name="stranger").record(), Peer.Via.HELLO)
+        stranger = upsert_peer(FakeSite(name="stranger").record(), Peer.Via.HELLO)
         record_site_bids(bid_request, stranger, {"Bids": []})
         bid_request.refresh_from_db()
         assert "tied to another site" in bid_request.unanswered[stranger.did]
@@ -130,7 +136,7 @@ def test_an_unknown_name_is_refused_with_the_known_ones(here, there, path):
 
 
 def test_a_version_cannot_name_a_site_and_keep_running_elsewhere(here, there):
-    take_work(here)
+    offer_capacity(here)
     add_second_machine(there)
     key = call(here, "deployment/new", Ensemble=write_ensemble(), On=here.node.name)["EnsembleID"]
     deployment_advance(key)
@@ -139,7 +145,7 @@ def test_a_version_cannot_name_a_site_and_keep_running_elsewhere(here, there):
 
 
 def test_site_named_like_another_sites_did_does_not_get_its_consent(here, there):
-    upsert_peer(Other(name=there.other.did).record(), Peer.Via.HELLO)
+    upsert_peer(FakeSite(name=there.other.did).record(), Peer.Via.HELLO)
     call(here, "deployment/consent/accept", Site=there.other.did)
     assert AcceptedSite.objects.get().site == there.other.did
 

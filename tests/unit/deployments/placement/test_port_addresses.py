@@ -31,7 +31,7 @@ DOCKER = {"type": "docker", "image": "alpine:3"}
 
 
 def of(*ports: dict[str, Any]) -> dict[str, Any]:
-    tree = world.ensemble({"db": world.allocation("service", executor="docker", execution=DOCKER)})
+    tree = world.make_ensemble({"db": world.make_allocation("service", executor="docker", execution=DOCKER)})
     tree["nodes"]["here"]["ports"] = [{"private": 5432, "allocation": "db"} | port for port in ports]
     return tree
 
@@ -119,7 +119,7 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
     assert "outside allowed range" in reason["message"]
     # An earlier release would open the port to all: it reads this list, and no owner allows what is on it.
     assert document["Request"][0]["V1"]["Allowances"] == ["port_address"]
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     assert deployment.allocations.get().ports == [
         {"public": 5432, "private": 5432, "protocol": "tcp", "address": "127.0.0.1"}
@@ -136,7 +136,7 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
 def test_same_port_number_serves_tcp_and_udp() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = of({"public": 20053}, {"public": 20053, "protocol": "udp"}, {"public": 0, "private": 80})
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     ports = deployment.allocations.get().ports
     assert [(port["public"], port["protocol"]) for port in ports[:2]] == [(20053, "tcp"), (20053, "udp")]
@@ -147,15 +147,18 @@ def test_same_port_number_serves_tcp_and_udp() -> None:
 @pytest.mark.django_db
 def test_two_allocations_share_a_number_for_tcp_and_udp() -> None:
     node, owner = world.make_node(), world.make_owner()
-    tree = world.ensemble(
-        {name: world.allocation("service", executor="docker", execution=DOCKER) for name in ("dns", "web")}
+    tree = world.make_ensemble(
+        {
+            name: world.make_allocation("service", executor="docker", execution=DOCKER)
+            for name in ("dns", "web")
+        }
     )
     tree["nodes"]["here"]["ports"] = [
         {"public": 20053, "private": 53, "allocation": "dns", "protocol": "udp"},
         {"public": 20053, "private": 80, "allocation": "web"},
         {"public": 0, "private": 81, "allocation": "web"},
     ]
-    deployment = world.submit(node, owner, tree)
+    deployment = world.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     ports = {row.name: [port["public"] for port in row.ports] for row in deployment.allocations.all()}
     assert ports["dns"] == [20053] == ports["web"][:1]
@@ -166,7 +169,7 @@ def test_a_new_deployment_of_the_same_name_keeps_its_free_port() -> None:
     node, owner = world.make_node(), world.make_owner()
 
     def given(owner: Identity, name: str) -> int:
-        deployment = world.submit(node, owner, of({"public": 0}) | {"metadata": {"name": name}})
+        deployment = world.submit_ensemble(node, owner, of({"public": 0}) | {"metadata": {"name": name}})
         deployment_advance(deployment.pk)
         public: int = deployment.allocations.get().ports[0]["public"]
         return public

@@ -10,7 +10,7 @@ from capabilities.models import Identity
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
 
 
 @pytest.fixture
@@ -30,13 +30,13 @@ def other() -> Identity:
 
 
 @pytest.fixture
-def site(node: Node, other: Identity) -> Orchestrator:
+def site(node: Node, other: Identity) -> FakeOrchestrator:
     """An orchestrator with the services `one` and `two`, each on an ensemble node of its own."""
     tree: dict[str, Any] = {
-        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
         "nodes": {
             "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
             "m": {"allocations": ["two"]},
         },
     }
-    return Orchestrator(other, node, tree)
+    return FakeOrchestrator(other, node, tree)

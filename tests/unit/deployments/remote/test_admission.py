@@ -30,7 +30,7 @@ from deployments.services.stop import stop_overdue_deployments
 from node.actors.registry import Call
 from node.models import Node, Reservation
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, Orchestrator, commit
+from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator, commit
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -40,11 +40,11 @@ def refused(code: str) -> Any:
     return pytest.raises(Refusal, check=lambda refusal: refusal.code == code)
 
 
-def cores(site: Orchestrator, name: str, number: float) -> None:
+def cores(site: FakeOrchestrator, name: str, number: float) -> None:
     site.tree["allocations"][name]["resources"]["cpu"]["cores"] = number
 
 
-def test_new_instance_requires_a_matching_bid(site: Orchestrator) -> None:
+def test_new_instance_requires_a_matching_bid(site: FakeOrchestrator) -> None:
     site.run("one")
     with refused("no_bid"):
         site.wish("hold", "two", number=2).send()
@@ -55,7 +55,7 @@ def test_new_instance_requires_a_matching_bid(site: Orchestrator) -> None:
     assert Reservation.objects.count() == 1
 
 
-def test_bid_can_be_committed_only_once(site: Orchestrator) -> None:
+def test_bid_can_be_committed_only_once(site: FakeOrchestrator) -> None:
     site.hold("one")
     site.tree["allocations"]["three"] = site.tree["allocations"].pop("one")
     site.tree["nodes"]["n"]["allocations"] = ["three"]
@@ -63,7 +63,7 @@ def test_bid_can_be_committed_only_once(site: Orchestrator) -> None:
         site.wish("hold", "three").send()
 
 
-def test_disallowed_options_are_refused_in_added_instances_too(site: Orchestrator) -> None:
+def test_disallowed_options_are_refused_in_added_instances_too(site: FakeOrchestrator) -> None:
     site.run("one")
     site.tree["allocations"]["two"] |= {
         "executor": "docker",
@@ -75,7 +75,7 @@ def test_disallowed_options_are_refused_in_added_instances_too(site: Orchestrato
         site.wish("hold", "two", number=2).send()
 
 
-def test_later_ensemble_cannot_change_a_running_instance(site: Orchestrator) -> None:
+def test_later_ensemble_cannot_change_a_running_instance(site: FakeOrchestrator) -> None:
     site.tree["scripts"] = {"setup": "echo first"}
     site.tree["allocations"]["one"]["provision"] = ["setup"]
     site.run("one")
@@ -96,7 +96,7 @@ def test_later_ensemble_cannot_change_a_running_instance(site: Orchestrator) -> 
     )
 
 
-def test_the_quota_counts_the_instances_and_not_the_latest_ensemble(site: Orchestrator) -> None:
+def test_the_quota_counts_the_instances_and_not_the_latest_ensemble(site: FakeOrchestrator) -> None:
     cores(site, "one", 1)
     site.run("one")
     set_quota(site.site, {"cpu_centicores": 120})
@@ -111,44 +111,48 @@ def test_the_quota_counts_the_instances_and_not_the_latest_ensemble(site: Orches
     assert sum_quota_usage([site.site])[site.site.pk].cpu_centicores == 50
 
 
-def test_the_quota_counts_each_instance_of_one_allocation(site: Orchestrator) -> None:
+def test_the_quota_counts_each_instance_of_one_allocation(site: FakeOrchestrator) -> None:
     set_quota(site.site, {"cpu_centicores": 50})
     site.run("one")
     with refused("quota_exceeded"):
         site.hold("one", number=2)
 
 
-def drained(site: Orchestrator) -> None:
+def drained(site: FakeOrchestrator) -> None:
     Node.objects.update(draining_at=timezone.now())
 
 
-def without_executor(site: Orchestrator) -> None:
+def without_executor(site: FakeOrchestrator) -> None:
     Node.objects.update(executors={"docker": {"available": True}})
 
 
-def with_less_quota(site: Orchestrator) -> None:
+def with_less_quota(site: FakeOrchestrator) -> None:
     set_quota(site.site, {"cpu_centicores": 50})
 
 
-def own_work(site: Orchestrator, number: float, **asked: Any) -> None:
-    service = world.allocation("service")
+def own_work(site: FakeOrchestrator, number: float, **asked: Any) -> None:
+    service = world.make_allocation("service")
     service["resources"]["cpu"]["cores"] = number
     deployment_advance(
-        world.submit(site.node, world.make_owner(), world.ensemble({"own": service}), **asked).pk
+        world.submit_ensemble(
+            site.node, world.make_owner(), world.make_ensemble({"own": service}), **asked
+        ).pk
     )
 
 
-def full(site: Orchestrator) -> None:
+def full(site: FakeOrchestrator) -> None:
     own_work(site, 1.5)
 
 
-def awaited_by_the_queue(site: Orchestrator) -> None:
+def awaited_by_the_queue(site: FakeOrchestrator) -> None:
     own_work(site, 2, queue=True)
     Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(hours=2))
 
 
 @pytest.mark.parametrize("change", [drained, without_executor, with_less_quota, full, awaited_by_the_queue])
-def test_ended_instance_restarts_only_if_the_node_would_still_bid(site: Orchestrator, change: Any) -> None:
+def test_ended_instance_restarts_only_if_the_node_would_still_bid(
+    site: FakeOrchestrator, change: Any
+) -> None:
     site.run("one", "two")
     site.stop("one")
     change(site)
@@ -161,7 +165,9 @@ def test_ended_instance_restarts_only_if_the_node_would_still_bid(site: Orchestr
 @pytest.mark.parametrize(
     "handler", [site_allocations.allocation_begun, site_allocations.allocation_restarted]
 )
-def test_ensemble_capability_alone_cannot_start_an_ended_instance(site: Orchestrator, handler: Any) -> None:
+def test_ensemble_capability_alone_cannot_start_an_ended_instance(
+    site: FakeOrchestrator, handler: Any
+) -> None:
     site.run("one", "two")
     site.stop("one")
     call = Call(site.site, site.node, timezone.now(), source="peer", path=build_allocation_path(ID, "start"))
@@ -175,7 +181,7 @@ def test_ensemble_capability_alone_cannot_start_an_ended_instance(site: Orchestr
     assert site.row("one").status == "pending"
 
 
-def test_added_instance_does_not_extend_the_announced_job_runtime(site: Orchestrator) -> None:
+def test_added_instance_does_not_extend_the_announced_job_runtime(site: FakeOrchestrator) -> None:
     site.tree["max_runtime"] = "30m"
     site.run("one")
     deadline = site.job.deadline_at
@@ -189,7 +195,7 @@ def test_added_instance_does_not_extend_the_announced_job_runtime(site: Orchestr
 
 @pytest.mark.parametrize("deadline", ["9999-12-31T23:59:59-23:00", "0001-01-01T00:00:00+23:00"])
 def test_reservation_expiry_is_capped_regardless_of_the_job_deadline(
-    site: Orchestrator, deadline: str
+    site: FakeOrchestrator, deadline: str
 ) -> None:
     site.hold("one", deadline=deadline)
     site.wish("run", "one").send()
@@ -198,7 +204,7 @@ def test_reservation_expiry_is_capped_regardless_of_the_job_deadline(
 
 
 def test_job_cannot_have_more_instances_than_fit_in_a_report(
-    site: Orchestrator, monkeypatch: pytest.MonkeyPatch
+    site: FakeOrchestrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "INSTANCES_MAX", 1)
     site.hold("one")
@@ -207,7 +213,7 @@ def test_job_cannot_have_more_instances_than_fit_in_a_report(
         site.hold("two", number=2)
 
 
-def test_rounds_in_any_order_give_each_instance_its_own_key(site: Orchestrator) -> None:
+def test_rounds_in_any_order_give_each_instance_its_own_key(site: FakeOrchestrator) -> None:
     for number in (5, 1, 0):
         site.hold("one", number=number)
     site.wishes = {}
@@ -260,7 +266,7 @@ WISHES = st.dictionaries(
 @settings(max_examples=25, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(WISHES, min_size=3, max_size=6))
 def test_any_sequence_of_part_requests_keeps_reservations_consistent(
-    site: Orchestrator, parts: list[Any]
+    site: FakeOrchestrator, parts: list[Any]
 ) -> None:
     with transaction.atomic():
         for number in range(3):

@@ -39,21 +39,21 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     CHANGING,
     WHOLE,
-    PlayedJob,
-    Provider,
+    FakeJob,
+    FakeProvider,
     again,
-    asks,
-    bids_in,
-    known,
-    reports,
-    running,
-    silent_for,
-    steps,
-    take_work,
+    collect_bids,
+    deliver_report,
+    make_messages_due,
+    offer_capacity,
+    register_provider,
+    simulate_silence,
+    start_remote_deployment,
+    step_parts,
     whole_only,
 )
-from tests.unit.deployments.updating import changed
-from tests.unit.node.doorway import House
+from tests.unit.deployments.updating import change_ensemble
+from tests.unit.node.doorway import LocalSite
 from workers.remote.results import SiteResultsSource
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -66,19 +66,19 @@ def release() -> str:
 
 
 @pytest.fixture
-def pair(here: House, there: Provider) -> Deployment:
+def pair(here: LocalSite, there: FakeProvider) -> Deployment:
     """A deployment whose services run on the played site. `one` is redeployed, and `two` stays."""
     there.states = {"one": "running", "two": "running"}
-    allocations = {name: world.allocation("service") for name in there.states}
+    allocations = {name: world.make_allocation("service") for name in there.states}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
-    return running(here, there, allocations=allocations, nodes=nodes)
+    return start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
 
 
 def current(name: str) -> Allocation:
     return Allocation.objects.select_related("node").get(name=name, current=True)
 
 
-def wishes(there: Provider, deployment: Deployment) -> dict[tuple[str, int], str]:
+def wishes(there: FakeProvider, deployment: Deployment) -> dict[tuple[str, int], str]:
     return {key: one["Desired"] for key, one in there.jobs[deployment.pk].instances.items()}
 
 
@@ -87,13 +87,13 @@ def untouched(name: str) -> bool:
     return (row.status, row.desired, row.round, row.attempt) == ("running", "run", 1, 1)
 
 
-def stopped(there: Provider, deployment: Deployment, name: str) -> None:
+def stopped(there: FakeProvider, deployment: Deployment, name: str) -> None:
     request_allocation_stop(current(name), **ANN)
     there.states[name] = "terminated"
-    steps(deployment)
+    step_parts(deployment)
 
 
-def given_back(there: Provider, deployment: Deployment) -> None:
+def given_back(there: FakeProvider, deployment: Deployment) -> None:
     """Let the site end `one` because the guest hours of its node are over."""
     report = there.report(deployment.pk)
     (one,) = (row for row in report["Allocations"] if row["name"] == "one")
@@ -102,45 +102,45 @@ def given_back(there: Provider, deployment: Deployment) -> None:
         "given_back": "guest hours are over",
         "wanted": False,
     }
-    reports(there, deployment, report)
+    deliver_report(there, deployment, report)
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
 
 
-def test_launch_sends_three_part_messages_and_then_only_polls(pair: Deployment, there: Provider) -> None:
+def test_launch_sends_three_part_messages_and_then_only_polls(pair: Deployment, there: FakeProvider) -> None:
     assert there.told == ["request", "commit", "allocate", "part"]
     assert ["Ensemble" in one.payload() for one in there.other.seen[1:]] == [True, False, False]
     assert {key[0]: one["Leased"] for key, one in there.jobs[pair.pk].instances.items()} == {
         "one": True,
         "two": False,
     }
-    asks(pair)
+    make_messages_due(pair)
     assert there.told[4:] == ["state"]
 
 
-def test_repeated_and_late_reports_change_nothing(pair: Deployment, there: Provider) -> None:
+def test_repeated_and_late_reports_change_nothing(pair: Deployment, there: FakeProvider) -> None:
     late = there.report(pair.pk)
     stopped(there, pair, "one")
     before = list(Allocation.objects.values()), Part.objects.values("generation", "observed_generation").get()
     for report in (late, there.report(pair.pk), late):
-        assert reports(there, pair, report) == ""
+        assert deliver_report(there, pair, report) == ""
     assert (
         list(Allocation.objects.values()),
         Part.objects.values("generation", "observed_generation").get(),
     ) == before
 
 
-def test_desired_state_is_delivered_after_a_network_outage(pair: Deployment, there: Provider) -> None:
+def test_desired_state_is_delivered_after_a_network_outage(pair: Deployment, there: FakeProvider) -> None:
     there.other.failures = [Unreachable("connect", "nobody listens")] * 9
     stopped(there, pair, "two")
     assert (current("two").status, wishes(there, pair)["two", 1]) == ("running", "run")
     there.other.failures = []
-    asks(pair)
+    make_messages_due(pair)
     assert (current("two").status, untouched("one")) == ("terminated", True)
 
 
 def test_site_behind_the_current_generation_is_retried_after_a_delay(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     there.odd["part"], there.told = there.report(pair.pk), []
     answer = there.other.answer
@@ -154,14 +154,14 @@ def test_site_behind_the_current_generation_is_retried_after_a_delay(
     assert (there.told, Part.objects.get().behind) == (["part"], True)
 
 
-def test_stop_and_start_are_attempts_of_one_instance(pair: Deployment, there: Provider) -> None:
+def test_stop_and_start_are_attempts_of_one_instance(pair: Deployment, there: FakeProvider) -> None:
     stopped(there, pair, "two")
     ended = there.report(pair.pk)
     request_allocation_start(current("two"), **ANN)
-    reports(there, pair, ended)
+    deliver_report(there, pair, ended)
     assert current("two").status == "pending", "the earlier end does not end the next attempt"
     there.states["two"] = "running"
-    steps(pair)
+    step_parts(pair)
     assert (current("two").status, current("two").attempt, untouched("one")) == ("running", 2, True)
     assert (Allocation.objects.count(), BidRequest.objects.count(), again(pair).status) == (
         2,
@@ -170,41 +170,41 @@ def test_stop_and_start_are_attempts_of_one_instance(pair: Deployment, there: Pr
     )
 
 
-def test_the_last_instance_starts_again_in_the_same_part(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_the_last_instance_starts_again_in_the_same_part(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     there.status = "Completed"
     stopped(there, deployment, "one")
     assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
     request_allocation_start(current("one"), **ANN)
     there.status, there.states = "Running", {"one": "running"}
-    steps(deployment)
+    step_parts(deployment)
     assert (again(deployment).status, Allocation.objects.get().attempt) == (states.RUNNING, 2)
     assert BidRequest.objects.count() == 1
 
 
-def test_a_restart_asks_for_the_next_attempt_once(pair: Deployment, there: Provider) -> None:
+def test_a_restart_asks_for_the_next_attempt_once(pair: Deployment, there: FakeProvider) -> None:
     request_allocation_restart(current("two"), **ANN)
-    steps(pair)
+    step_parts(pair)
     assert (there.jobs[pair.pk].instances["two", 1]["DesiredAttempt"], current("two").attempt) == (2, 2)
     assert not current("two").restarting and untouched("one")
 
 
 def test_instance_given_back_by_a_site_rejoins_its_part_beside_the_other(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     given_back(there, pair)
     assert (again(pair).status, untouched("two")) == (states.UPDATING, True)
-    bids_in(pair)
-    steps(pair)
+    collect_bids(pair)
+    step_parts(pair)
     assert (again(pair).status, untouched("two"), current("one").round) == (states.RUNNING, True, 2)
     assert wishes(there, pair) == {("two", 1): "run", ("one", 2): "run"}
 
 
-def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, there: Provider) -> None:
+def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, there: FakeProvider) -> None:
     given_back(there, pair)
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
-    bids_in(pair)
-    steps(pair)
+    collect_bids(pair)
+    step_parts(pair)
     assert (again(pair).status, untouched("two")) == (states.UPDATING, True)
     assert "somebody was quicker" in pair.reason
     part = Part.objects.get()
@@ -212,23 +212,25 @@ def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, 
 
 
 def test_only_leased_instances_of_a_lost_site_are_moved(
-    here: House, pair: Deployment, there: Provider
+    here: LocalSite, pair: Deployment, there: FakeProvider
 ) -> None:
-    take_work(here)
+    offer_capacity(here)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    silent_for(LOST_TIMEOUT + timedelta(seconds=1))
+    simulate_silence(LOST_TIMEOUT + timedelta(seconds=1))
     assert (current("one").node, untouched("two")) == (here.node, True)
     there.other.failures = []
-    assert reports(there, pair) == ""
-    steps(pair)
+    assert deliver_report(there, pair) == ""
+    step_parts(pair)
     assert wishes(there, pair) == {("one", 1): "retire", ("two", 1): "run"}
 
 
-def test_instance_started_through_its_inbox_is_shown_as_running(pair: Deployment, there: Provider) -> None:
+def test_instance_started_through_its_inbox_is_shown_as_running(
+    pair: Deployment, there: FakeProvider
+) -> None:
     stopped(there, pair, "two")
     there.states["two"] = "running"
     there.jobs[pair.pk].instances["two", 1] |= {"Desired": "run", "DesiredAttempt": 2}
-    asks(pair)
+    make_messages_due(pair)
     assert (current("two").status, current("two").stopping, Part.objects.get().behind) == (
         "running",
         False,
@@ -238,24 +240,24 @@ def test_instance_started_through_its_inbox_is_shown_as_running(pair: Deployment
 
 @pytest.mark.parametrize("ahead", [0, 5], ids=["the same generation", "a later generation"])
 def test_restored_orchestrator_retires_instances_missing_from_its_backup(
-    pair: Deployment, there: Provider, ahead: int
+    pair: Deployment, there: FakeProvider, ahead: int
 ) -> None:
     job = there.jobs[pair.pk]
     job.generation += ahead
     job.instances["three", 4] = job.instances["two", 1] | {"Name": "three", "Round": 4}
-    reports(there, pair)
-    steps(pair)
+    deliver_report(there, pair)
+    step_parts(pair)
     assert wishes(there, pair) == {("one", 1): "run", ("two", 1): "run", ("three", 4): "retire"}
     assert (untouched("one"), untouched("two"), Part.objects.get().behind) == (True, True, False)
 
 
-def test_restored_provider_is_sent_the_part_again(pair: Deployment, there: Provider) -> None:
+def test_restored_provider_is_sent_the_part_again(pair: Deployment, there: FakeProvider) -> None:
     job = there.jobs[pair.pk]
-    backup = PlayedJob(job.epoch, job.generation, dict(job.instances))
+    backup = FakeJob(job.epoch, job.generation, dict(job.instances))
     stopped(there, pair, "two")
     there.jobs[pair.pk], there.states["two"] = backup, "running"
-    reports(there, pair)
-    steps(pair)
+    deliver_report(there, pair)
+    step_parts(pair)
     assert (wishes(there, pair)["two", 1], current("two").status, untouched("one")) == (
         "stop",
         "terminated",
@@ -263,28 +265,30 @@ def test_restored_provider_is_sent_the_part_again(pair: Deployment, there: Provi
     )
 
 
-def test_instance_missing_at_a_restored_provider_counts_as_failed(pair: Deployment, there: Provider) -> None:
+def test_instance_missing_at_a_restored_provider_counts_as_failed(
+    pair: Deployment, there: FakeProvider
+) -> None:
     there.jobs.clear()
     there.refuses["state"] = Refusal("not_authorized", "it has no right to that ensemble", status=403)
     for _ in range(2):
-        asks(pair)
+        make_messages_due(pair)
     assert (current("two").status, current("two").detail) == ("failed", "its site no longer has it")
     assert again(pair).status == states.UPDATING  # `one` is redeployed
 
 
 def test_after_the_token_expires_an_instance_can_stop_but_not_start(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
     there.odd["shutdown"] = {"OK": True}
     request_allocation_stop(current("two"), **ANN)
-    steps(pair)
-    asks(pair)
+    step_parts(pair)
+    make_messages_due(pair)
     assert there.other.seen[-2].payload() == {"Epoch": 1, "AllocName": "m.two~1"}
     there.states["two"] = "terminated"
-    reports(there, pair)
+    deliver_report(there, pair)
     request_allocation_start(current("two"), **ANN)
-    steps(pair)
+    step_parts(pair)
     two = Allocation.objects.get(name="two", round=1)
     assert (two.status, two.reason, "token has expired" in two.detail, untouched("one")) == (
         "failed",
@@ -295,29 +299,33 @@ def test_after_the_token_expires_an_instance_can_stop_but_not_start(
 
 
 def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_over(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
     request_deployment_stop(pair, "enough")
     deployment_advance(pair.pk)
-    assert reports(there, pair) == ""  # the part is under way
-    steps(pair)
-    assert "is over" in reports(there, pair)
+    assert deliver_report(there, pair) == ""  # the part is under way
+    step_parts(pair)
+    assert "is over" in deliver_report(there, pair)
 
 
-def test_token_for_only_the_legacy_messages_keeps_the_legacy_protocol(here: House, there: Provider) -> None:
+def test_token_for_only_the_legacy_messages_keeps_the_legacy_protocol(
+    here: LocalSite, there: FakeProvider
+) -> None:
     Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
-    known(here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert")))
+    register_provider(
+        here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert"))
+    )
     Peer.objects.update(version=CHANGING)
     selectors.clear_context_cache()
-    running(here, there)
+    start_remote_deployment(here, there)
     assert "/dms/deployment/part" not in {one.behavior for one in there.other.seen}
     assert Part.objects.get().whole
 
 
 @whole_only
 def test_legacy_site_is_asked_for_a_second_part_only_after_its_upgrade(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     assert "cannot take a second one" in list_excluded_sites(pair)[there.other.did]
     Peer.objects.update(version=CHANGING)
@@ -328,7 +336,9 @@ def test_legacy_site_is_asked_for_a_second_part_only_after_its_upgrade(
 
 
 @whole_only
-def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(here: House, there: Provider) -> None:
+def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(
+    here: LocalSite, there: FakeProvider
+) -> None:
     answer = there.other.answer
 
     def upgrades(envelope: Any) -> Any:
@@ -338,7 +348,7 @@ def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(here: Hou
         return answer(envelope)
 
     there.other.answer = upgrades
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     assert [one.behavior for one in there.other.seen[1:3]] == [
         "/dms/deployment/commit",
         "/dms/deployment/part",
@@ -347,40 +357,40 @@ def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(here: Hou
 
 
 def test_a_successor_runs_there_only_when_it_is_prepared_and_its_predecessor_has_ended(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    old = running(here, there)
-    new = world.submit(here.node, here.root, old.ensemble, name=old.name, replace_same=True)
+    old = start_remote_deployment(here, there)
+    new = world.submit_ensemble(here.node, here.root, old.ensemble, name=old.name, replace_same=True)
     deployment_advance(new.pk)
-    bids_in(new)
-    steps(new)
+    collect_bids(new)
+    step_parts(new)
     assert (wishes(there, new), again(old).stopping) == ({("one", 1): "standby"}, False)
     there.prepared = True
-    asks(new)
+    make_messages_due(new)
     deployment_advance(old.pk)
-    steps(old)
-    asks(new)
+    step_parts(old)
+    make_messages_due(new)
     assert (again(old).status, wishes(there, new)) == (states.SHUTTING_DOWN, {("one", 1): "standby"})
     there.status = "Completed"
-    asks(old)
+    make_messages_due(old)
     there.status = "Running"
     deployment_advance(new.pk)
-    steps(new)
+    step_parts(new)
     assert (again(new).status, wishes(there, new)) == (states.RUNNING, {("one", 1): "run"})
 
 
 def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_the_containers(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
     execution = {"type": "docker", "image": "web:1", "keep_container": True}
-    one = world.allocation("service", executor="docker", execution=execution)
-    deployment = running(here, there, allocations={"one": one})
+    one = world.make_allocation("service", executor="docker", execution=execution)
+    deployment = start_remote_deployment(here, there, allocations={"one": one})
     there.status = "Completed"
     stopped(there, deployment, "one")
     assert wishes(there, deployment) == {("one", 1): "stop"}
     removal.delete_ended_deployments([deployment.pk], actor="")
     assert removal.purge_deleted_deployments(lambda key: None) == 0
-    steps(deployment)
+    step_parts(deployment)
     assert (wishes(there, deployment), removal.purge_deleted_deployments(lambda key: None)) == (
         {("one", 1): "retire"},
         1,
@@ -388,11 +398,11 @@ def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_th
 
 
 def test_messages_name_the_round_of_an_instance(
-    here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, pair: Deployment, there: FakeProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given_back(there, pair)
-    bids_in(pair)
-    steps(pair)
+    collect_bids(pair)
+    step_parts(pair)
     there.odd |= {"logs": {}, "exec": {}, "results": {}}
     for row in Allocation.objects.filter(name="one"):
         for what in ("logs", "exec"):
@@ -411,7 +421,7 @@ def test_messages_name_the_round_of_an_instance(
 
 
 def test_files_are_served_to_a_standby_instance_but_not_to_an_ended_one(
-    here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, pair: Deployment, there: FakeProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = "ab" * 32
     store = SimpleNamespace(is_chunk_in_bundle=lambda bundle, chunk: True, read=lambda chunk: b"data")
@@ -429,26 +439,28 @@ def test_files_are_served_to_a_standby_instance_but_not_to_an_ended_one(
         files.ensemble_files(call, asked)
 
 
-def test_start_cancels_the_pending_stop_of_the_last_instance(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_start_cancels_the_pending_stop_of_the_last_instance(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     request_allocation_stop(current("one"), **ANN)
-    steps(deployment)
+    step_parts(deployment)
     request_allocation_start(current("one"), **ANN)
     ended = there.report(deployment.pk, Status="Completed")
     ended["Allocations"][0]["status"] = "terminated"
-    reports(there, deployment, ended)
-    steps(deployment)
+    deliver_report(there, deployment, ended)
+    step_parts(deployment)
     row = Allocation.objects.get()
     assert (again(deployment).status, row.status, row.attempt) == (states.RUNNING, "running", 2)
 
 
 def updated(deployment: Deployment) -> BidRequest:
     """Change the service `one` of the `pair`, and collect the bids for that."""
-    allocations = {"one": world.allocation("service", execution={"type": "process", "cmd": ["new"]})}
+    allocations = {"one": world.make_allocation("service", execution={"type": "process", "cmd": ["new"]})}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
-    changed(deployment, {"allocations": allocations | {"two": world.allocation("service")}, "nodes": nodes})
+    change_ensemble(
+        deployment, {"allocations": allocations | {"two": world.make_allocation("service")}, "nodes": nodes}
+    )
     deployment_advance(deployment.pk)
-    return bids_in(deployment)
+    return collect_bids(deployment)
 
 
 def test_outdated_instances_are_named_only_in_direct_requests_to_their_site(pair: Deployment) -> None:
@@ -461,15 +473,15 @@ def test_outdated_instances_are_named_only_in_direct_requests_to_their_site(pair
 
 
 def test_instance_waits_for_the_blocking_instances_reported_by_its_site(
-    pair: Deployment, there: Provider
+    pair: Deployment, there: FakeProvider
 ) -> None:
     updated(pair)
-    steps(pair)
+    step_parts(pair)
     there.prepared = True
     report = there.report(pair.pk)
     [new] = (one for one in report["Allocations"] if one["round"] == 2)
     new |= {"in_way": ["one", "elsewhere", 7], "gap": "no room"}
-    reports(there, pair, report)
+    deliver_report(there, pair, report)
     deployment_advance(pair.pk)
     row = Allocation.objects.get(round=2)
     assert (row.blocked_by, row.blocked_reason, row.desired, current("one").desired) == (

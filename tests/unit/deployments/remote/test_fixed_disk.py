@@ -6,8 +6,8 @@ import pytest
 
 from deployments.placement.plan.services import plan_placement
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import Provider, bids_in, steps, submitted
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import FakeProvider, collect_bids, step_parts, submit_deployment
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 RESOURCES = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB", "limit": "free"}}
@@ -16,16 +16,16 @@ WARNING = "cannot use free disk there, and ends if it writes more than 1 GiB"
 
 @pytest.mark.parametrize(("release", "is_fixed"), [("0.1.0", True), ("0.5.0", True), ("0.6.0", False)])
 def test_earlier_provider_gets_a_fixed_disk_and_the_owner_is_warned(
-    here: House, there: Provider, is_fixed: bool
+    here: LocalSite, there: FakeProvider, is_fixed: bool
 ) -> None:
-    allocations = {"one": world.allocation(resources=RESOURCES)}
-    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.ensemble(allocations))
+    allocations = {"one": world.make_allocation(resources=RESOURCES)}
+    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.make_ensemble(allocations))
     assert plan.placeable
     assert any(WARNING in warning.message for warning in plan.warnings) == is_fixed
 
-    deployment = submitted(here, allocations=allocations)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations=allocations)
+    collect_bids(deployment)
+    step_parts(deployment)
     disk = there.committed["Ensemble"]["V1"]["allocations"]["one"]["resources"]["disk"]
     assert disk == {"size": 1 << 30} | ({} if is_fixed else {"limit": "free"})
     assert deployment.events.filter(text__contains=WARNING, data__code="fixed_disk").count() == is_fixed

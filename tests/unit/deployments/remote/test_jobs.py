@@ -53,7 +53,9 @@ WANTED = Wanted(wanted=True)
 
 
 def tree(**more: Any) -> dict[str, Any]:
-    return world.ensemble({"one": world.allocation("service"), "two": world.allocation()}, **more)
+    return world.make_ensemble(
+        {"one": world.make_allocation("service"), "two": world.make_allocation()}, **more
+    )
 
 
 def asked_for(tree: dict[str, Any], nonce: int = 1) -> dict[str, Any]:
@@ -479,7 +481,7 @@ def test_job_of_a_removed_site_is_stopped_without_a_report(node: Node, other: Id
 
 def test_ensemble_part_contains_only_its_own_nodes_and_allocations() -> None:
     root = tree(edges=[], metadata={"name": "x"})
-    root["allocations"]["far"] = world.allocation("service")
+    root["allocations"]["far"] = world.make_allocation("service")
     root["nodes"]["there"] = {"allocations": ["far"], "peer": "12D3KooWpinned"}
     ensemble, _ = parse_or_refuse(root)
     part = extract_ensemble_part(ensemble, ["there"])
@@ -494,8 +496,8 @@ def test_work_of_other_sites_waits_behind_the_queue_unless_it_ends_in_time(
     owner = world.make_owner()
     for cores, queue in ((1, False), (2, True)):
         resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-        one = world.ensemble({"secret": world.allocation("service", resources=resources)})
-        deployment_advance(world.submit(node, owner, one, queue=queue).pk)
+        one = world.make_ensemble({"secret": world.make_allocation("service", resources=resources)})
+        deployment_advance(world.submit_ensemble(node, owner, one, queue=queue).pk)
     Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(hours=2))
     (refused,) = respond_to_bid_request(other, asked_for(tree()), timezone.now())
     assert "kept for another deployment in the queue, which waits for 2 cores" in json.dumps(refused)

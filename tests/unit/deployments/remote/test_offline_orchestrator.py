@@ -13,7 +13,7 @@ from deployments.models import Bid, Job
 from deployments.remote.services.jobs import record_job_confirmation
 from node.models import Node, Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, so_far
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, read_meter
 from tests.unit.deployments.billing.cost.conftest import machine
 
 __all__ = ["machine"]
@@ -45,7 +45,7 @@ def test_work_runs_for_seven_days_and_is_then_paused(machine, node, guest):
     assert not guest.row("two").stopping
 
     stay_on(machine, node, 2)
-    world.ended(guest.row("two"), "stopped", None)
+    world.report_ended(guest.row("two"), "stopped", None)
     deployment_advance(guest.key)
     assert guest.job.shown == "sleeping" and guest.report()["two", 1].interruption == "site_offline"
     guest.start("two")
@@ -116,7 +116,7 @@ def test_suspended_hours_are_free(machine, node, guest, starting, hours):
     machine.passes(8 * HOUR)
     handle_node_heartbeat(node, timezone.now(), starting=starting)
     stay_on(machine, node, HOUR)
-    assert so_far()[0] == hours * HOUR
+    assert read_meter()[0] == hours * HOUR
 
 
 def test_job_ending_right_after_a_resume_is_not_charged_for_the_suspend(machine, node, guest):
@@ -124,4 +124,4 @@ def test_job_ending_right_after_a_resume_is_not_charged_for_the_suspend(machine,
     stay_on(machine, node, HOUR)
     machine.passes(8 * HOUR)
     guest.stop("two")
-    assert so_far()[0] == HOUR
+    assert read_meter()[0] == HOUR

@@ -24,9 +24,17 @@ from node.capability.rules.money import Money
 from node.models import Notice, Peer
 from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, so_far
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, read_meter
 from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_site import again, asks, bids_in, reports, running, steps, submitted
+from tests.unit.deployments.played_site import (
+    again,
+    collect_bids,
+    deliver_report,
+    make_messages_due,
+    start_remote_deployment,
+    step_parts,
+    submit_deployment,
+)
 from workers.remote import logs
 from workers.tasks import monitor
 
@@ -50,13 +58,13 @@ def switch_off(machine, there, seconds):
     for passing in (60, seconds - 60):
         machine.passes(passing)
         for deployment in Deployment.objects.all():
-            asks(deployment)
+            make_messages_due(deployment)
 
 
 def switch_on(there):
     there.other.failures = []
     for deployment in Deployment.objects.all():
-        asks(deployment)
+        make_messages_due(deployment)
 
 
 def interrupt(there, deployment, interruption, **fields):
@@ -69,24 +77,24 @@ def interrupt(there, deployment, interruption, **fields):
             "execution_id": "first",
         }
         instance |= {"interruption": interruption, **fields}
-    reports(there, deployment, report)
+    deliver_report(there, deployment, report)
     there.status, states = "Completed", there.states
     there.states = dict.fromkeys(states, "terminated")
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     there.status, there.states = "Provisioning", states
 
 
 def place_again(deployment):
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
 
 
 def run_task(here, there, **fields):
-    task = world.allocation(
+    task = world.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"], **fields
     )
-    return running(here, there, allocations={"one": task})
+    return start_remote_deployment(here, there, allocations={"one": task})
 
 
 def list_sent_checkpoints(there, deployment):
@@ -94,14 +102,14 @@ def list_sent_checkpoints(there, deployment):
 
 
 def test_work_waits_for_an_offline_machine_and_shows_the_reason(machine, here, there):
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     switch_off(machine, there, 30 * DAY)
     name = deployment.allocations.get().node.name
     assert again(deployment).reason.startswith(f"waiting for {name}, unreachable since 1")
     assert count_deployments_by_state(Deployment.objects.all(), {}) == {deployment.shown: 1} == {"queued": 1}
     assert deployment.reason in resolve_service_route(deployment.pk, "one").build_refusal().detail
 
-    reports(there, deployment)
+    deliver_report(there, deployment)
     deployment_advance(deployment.pk)
     assert (again(deployment).shown, deployment.reason, deployment.instances.count()) == ("Running", "", 1)
 
@@ -112,7 +120,7 @@ def test_one_notice_lists_all_offline_work_and_one_announces_the_return(
     here.root.user = django_user_model.objects.create(username="owner")
     here.root.save()
     for name in ("notebook", "training"):
-        running(here, there, metadata={"name": name})
+        start_remote_deployment(here, there, metadata={"name": name})
     switch_off(machine, there, 600)
     monitor.troubles()
     monitor.troubles()
@@ -124,15 +132,18 @@ def test_one_notice_lists_all_offline_work_and_one_announces_the_return(
 
 
 def test_goodbye_marks_the_machine_offline_at_once_and_shortens_no_lease(machine, here, there):
-    waiting, leased = running(here, there), running(here, there, spec={"failure_recovery": "redeploy"})
+    waiting, leased = (
+        start_remote_deployment(here, there),
+        start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"}),
+    )
     record_goodbye(there.other.did, timezone.now())
-    reports(there, waiting)  # it was under way
+    deliver_report(there, waiting)  # it was under way
     assert deployment_advance(waiting.pk) == deployment_advance(leased.pk) == "Running"
     assert again(waiting).waits_for_machine and leased.allocations.get().status == "running"
 
 
 def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, here, there):
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     switch_off(machine, there, 600)
     request_deployment_stop(deployment, "given up")
     switch_off(machine, there, 600)
@@ -145,35 +156,38 @@ def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, her
 
 
 def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, there):
-    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "a"})
-    deployment = running(here, there, allocations={"one": service}, sleep_after="1h")
+    service = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "a"})
+    deployment = start_remote_deployment(here, there, allocations={"one": service}, sleep_after="1h")
     request_deployment_stop(deployment, "idle")
     mark_asleep(deployment, timezone.now())
     there.status = "Completed"
     deployment_advance(deployment.pk)
-    steps(deployment)
+    step_parts(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 999
 
     wake_sleeping_deployment(deployment.pk, "a visitor")  # nobody knows yet that the site is off
     deployment_advance(deployment.pk)
-    bids_in(deployment)
+    collect_bids(deployment)
     with pytest.raises(Refusal, match="unreachable since"):
         wake_sleeping_deployment(deployment.pk, "a visitor")
     assert (again(deployment).shown, deployment.failure) == ("sleeping", "")
 
 
 def test_silent_hours_count_only_once_the_provider_reports_them(machine, here, there):
-    deployment, spans = running(here, there), [["one~1", 0, to_epoch_second(timezone.now()), None]]
-    reports(there, deployment, there.report(deployment.pk, Metered=spans))
+    deployment, spans = (
+        start_remote_deployment(here, there),
+        [["one~1", 0, to_epoch_second(timezone.now()), None]],
+    )
+    deliver_report(there, deployment, there.report(deployment.pk, Metered=spans))
     switch_off(machine, there, 8 * HOUR)
-    assert so_far(given=False)[0] == 0
-    reports(there, deployment, there.report(deployment.pk, Metered=spans))
-    assert so_far(given=False)[0] == 8 * HOUR
+    assert read_meter(given=False)[0] == 0
+    deliver_report(there, deployment, there.report(deployment.pk, Metered=spans))
+    assert read_meter(given=False)[0] == 8 * HOUR
 
 
 def test_paid_jobs_share_the_remaining_budget(machine, here, there):
     for there.price in ("1", "3", ""):
-        running(here, there)
+        start_remote_deployment(here, there)
     set_budget(here.root, Money.parse({"amount": "12", "currency": "EUR"}))
     machine.passes(HOUR)
     shares = [compute_budget_share_s(part, timezone.now()) for part in Part.objects.order_by("pk")]
@@ -190,7 +204,7 @@ def test_paused_task_runs_again_only_with_a_retry_and_begins_empty(here, there, 
 
 
 def test_paused_service_continues(here, there):
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     interrupt(there, deployment, "site_offline", paused=True)
     place_again(deployment)
     assert again(deployment).status == "Running"
@@ -226,7 +240,7 @@ def test_task_can_opt_out_of_resuming_from_its_results(here, there):
 
 def test_evictions_do_not_count_against_the_placement_limit_of_a_launch(here, there):
     there.states = {"one": "pending"}
-    deployment = submitted(here)
+    deployment = submit_deployment(here)
     for _ in range(5):
         place_again(deployment)
         interrupt(there, deployment, "evicted")

@@ -28,28 +28,30 @@ from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     PORTS,
-    Provider,
+    FakeProvider,
     again,
-    asks,
-    bids_in,
+    collect_bids,
+    deliver_report,
     either_release,  # noqa: F401 - a fixture
-    reports,
-    running,
-    steps,
-    submitted,
+    make_messages_due,
+    start_remote_deployment,
+    step_parts,
+    submit_deployment,
 )
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
-def test_remote_deployment_is_placed_committed_allocated_and_tracked(here: House, there: Provider) -> None:
-    deployment = submitted(here)
+def test_remote_deployment_is_placed_committed_allocated_and_tracked(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = submit_deployment(here)
     assert again(deployment).status == states.PREPARING
-    bids_in(deployment)
+    collect_bids(deployment)
     assert again(deployment).status == states.COMMITTING
-    steps(deployment)
+    step_parts(deployment)
     assert there.told[:3] == ["request", "commit", "allocate"]
     assert again(deployment).status == states.RUNNING
     row = Allocation.objects.get()
@@ -66,7 +68,7 @@ def test_remote_deployment_is_placed_committed_allocated_and_tracked(here: House
     assert Node.objects.count() == 1 and Node.known.count() == 2
 
 
-def test_provider_may_report_before_its_commit_response_arrives(here: House, there: Provider) -> None:
+def test_provider_may_report_before_its_commit_response_arrives(here: LocalSite, there: FakeProvider) -> None:
     said: list[tuple[bool, str]] = []
 
     def early(envelope: Envelope) -> Any:
@@ -75,22 +77,26 @@ def test_provider_may_report_before_its_commit_response_arrives(here: House, the
             allowed = authorize(
                 ensure_peer_identity(there.other.did), f"{build_ensemble_path(key)}/report"
             ).allowed
-            said.append((allowed, reports(there, deployment, there.report(key, epoch, Allocations=[]))))
+            said.append(
+                (allowed, deliver_report(there, deployment, there.report(key, epoch, Allocations=[])))
+            )
         return there.answer(envelope)
 
     there.other.answer = early
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert said == [(True, "")]
     assert again(deployment).status == states.RUNNING
 
 
-def test_site_that_refuses_a_commit_loses_access_to_the_ensemble(here: House, there: Provider) -> None:
+def test_site_that_refuses_a_commit_loses_access_to_the_ensemble(
+    here: LocalSite, there: FakeProvider
+) -> None:
     there.refuses["commit"] = Refusal("not_enough", "no room", status=409)
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert "commit" in there.told
     assert not authorize(
         ensure_peer_identity(there.other.did), f"{build_ensemble_path(deployment.pk)}/report"
@@ -109,18 +115,18 @@ def test_site_that_refuses_a_commit_loses_access_to_the_ensemble(here: House, th
     ],
 )
 def test_invalid_bid_is_ignored_and_the_reason_recorded(
-    here: House, there: Provider, spoil: Any, why: str
+    here: LocalSite, there: FakeProvider, spoil: Any, why: str
 ) -> None:
     there.spoil = spoil
-    deployment = submitted(here)
-    request = bids_in(deployment)
+    deployment = submit_deployment(here)
+    request = collect_bids(deployment)
     request.refresh_from_db()
     assert again(deployment).status == states.FAILED
     assert why in request.unanswered.get(there.other.did, "")
     assert not Bid.objects.filter(verdict=Bid.Verdict.WON).exists()
 
 
-def test_remote_refusal_becomes_a_reason_of_the_deployment(here: House, there: Provider) -> None:
+def test_remote_refusal_becomes_a_reason_of_the_deployment(here: LocalSite, there: FakeProvider) -> None:
     there.spoil = lambda bids: [
         sign_refusal(
             there.other.key,
@@ -133,22 +139,22 @@ def test_remote_refusal_becomes_a_reason_of_the_deployment(here: House, there: P
             reasons=[{"check": "cpu", "message": "too little", "needed": "0.5", "available": "0.1"}],
         )
     ]
-    deployment = submitted(here)
-    bids_in(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
     assert {"peer": "there", "check": "cpu", "needed": "0.5"}.items() <= next(
         line for line in again(deployment).reasons if line["peer"] == "there"
     ).items()
 
 
-def test_unreachable_site_is_named_in_the_reasons(here: House, there: Provider) -> None:
+def test_unreachable_site_is_named_in_the_reasons(here: LocalSite, there: FakeProvider) -> None:
     there.other.failures = [Unreachable("connect", "nobody listens")] * 10
-    deployment = submitted(here)
-    bids_in(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
     assert any("nobody listens" in line["message"] for line in again(deployment).reasons)
 
 
 def test_unreachable_site_does_not_delay_the_bidding_round(
-    here: House, there: Provider, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, there: FakeProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     allowed_s: list[float] = []
     carry = there.other.send_envelope
@@ -158,7 +164,7 @@ def test_unreachable_site_does_not_delay_the_bidding_round(
         return carry(envelope, address, verb, timeout_s, connect_s)
 
     monkeypatch.setattr(there.other, "send_envelope", away)
-    submitted(here)
+    submit_deployment(here)
     request = BidRequest.objects.get()
     Peer.objects.update(last_error_at=timezone.now(), last_error="no connection")
     sites.collect(request.pk)
@@ -166,8 +172,8 @@ def test_unreachable_site_does_not_delay_the_bidding_round(
     assert allowed_s[0] <= NUMBERS.bid_unreachable_s
 
 
-def test_late_and_duplicate_bids_are_ignored(here: House, there: Provider) -> None:
-    deployment = submitted(here)
+def test_late_and_duplicate_bids_are_ignored(here: LocalSite, there: FakeProvider) -> None:
+    deployment = submit_deployment(here)
     request = BidRequest.objects.get()
     document = {"Bids": there.bids(request.request)}
     did, now = there.other.did, timezone.now()
@@ -176,17 +182,17 @@ def test_late_and_duplicate_bids_are_ignored(here: House, there: Provider) -> No
     )
     assert receive_site_bids(did, deployment.pk, 1, document, now) == ""
     assert "already" in receive_site_bids(did, deployment.pk, 1, document, now)
-    bids_in(deployment)
+    collect_bids(deployment)
     assert "closed" in receive_site_bids(did, deployment.pk, 1, document, now)
     assert "has no round 7" in receive_site_bids(did, deployment.pk, 7, document, now)
     assert Bid.objects.filter(node__site=did).count() == 1
 
 
-def test_site_that_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -> None:
+def test_site_that_refuses_a_commit_is_not_asked_again(here: LocalSite, there: FakeProvider) -> None:
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
-    deployment = submitted(here)
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
+    step_parts(deployment)
     request = BidRequest.objects.latest("pk")
     assert (request.round, request.asked) == (2, [])
     assert again(deployment).status == states.FAILED
@@ -195,52 +201,56 @@ def test_site_that_refuses_a_commit_is_not_asked_again(here: House, there: Provi
     assert not Allocation.objects.exists()
 
 
-def test_undeliverable_commit_is_given_up_and_reverted_later(here: House, there: Provider) -> None:
-    deployment = submitted(here)
-    bids_in(deployment)
+def test_undeliverable_commit_is_given_up_and_reverted_later(here: LocalSite, there: FakeProvider) -> None:
+    deployment = submit_deployment(here)
+    collect_bids(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * (NUMBERS.part_commit_tries_max * 3)
     for _ in range(NUMBERS.part_commit_tries_max):
-        asks(deployment)
+        make_messages_due(deployment)
     part = Part.objects.get()
     assert (part.state, "not reached" in part.problem["detail"]) == (Part.State.REVERTING, True)
     there.other.failures, there.status = [], "Completed"
-    asks(deployment)
+    make_messages_due(deployment)
     assert Part.objects.get().state == Part.State.ENDED
     assert there.told[-1] == "revert"
 
 
-def test_status_poll_renews_the_right_to_report_after_a_long_outage(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_status_poll_renews_the_right_to_report_after_a_long_outage(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there)
     path = f"{build_ensemble_path(deployment.pk)}/report"
     Token.objects.update(expires_at=timezone.now())
     assert not authorize(ensure_peer_identity(there.other.did), path).allowed
     Part.objects.update(next_at=timezone.now())
     there.refuses["state"] = Refusal("not_authorized", "your right is over here, too", status=403)
-    steps(deployment)
+    step_parts(deployment)
     assert authorize(ensure_peer_identity(there.other.did), path).allowed
 
 
-def test_reports_apply_in_sequence_order_and_only_for_their_epoch(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_reports_apply_in_sequence_order_and_only_for_their_epoch(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there)
     old = there.report(deployment.pk, 1)
     there.states = {"one": "failed"}
     newer = there.report(deployment.pk, 1)
     newer["Allocations"][0] |= {"reason": "exit_code", "exit_code": 3, "status": "failed"}
-    assert reports(there, deployment, newer) == ""
-    assert reports(there, deployment, old) == ""
+    assert deliver_report(there, deployment, newer) == ""
+    assert deliver_report(there, deployment, old) == ""
     row = Allocation.objects.get()
     assert (row.status, row.reason, row.exit_code) == ("failed", "exit_code", 3)
-    assert "was not given" in reports(there, deployment, there.report(deployment.pk, 9))
+    assert "was not given" in deliver_report(there, deployment, there.report(deployment.pk, 9))
     assert "was not given" in receive_job_report(
         "did:key:zThief", JobState.model_validate(newer), timezone.now()
     )
-    assert "no longer exists" in reports(there, deployment, there.report("ff" * 32))
+    assert "no longer exists" in deliver_report(there, deployment, there.report("ff" * 32))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
 
-def test_malformed_report_values_do_not_corrupt_an_allocation(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_malformed_report_values_do_not_corrupt_an_allocation(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     for number, odd in enumerate(
         (
             {"status": "exploded"},
@@ -251,14 +261,16 @@ def test_malformed_report_values_do_not_corrupt_an_allocation(here: House, there
     ):
         report = there.report(deployment.pk, 1, Sequence=2**60 + number)
         report["Allocations"][0] |= odd
-        assert reports(there, deployment, report) == ""
+        assert deliver_report(there, deployment, report) == ""
         row = Allocation.objects.get()
         row.full_clean(exclude=["spec"])
         assert row.status == "running"
 
 
-def test_shutdown_is_sent_to_the_provider_and_completes_on_its_answer(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_shutdown_is_sent_to_the_provider_and_completes_on_its_answer(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     assert (again(deployment).status, Part.objects.get().state) == (
@@ -266,16 +278,16 @@ def test_shutdown_is_sent_to_the_provider_and_completes_on_its_answer(here: Hous
         Part.State.REVERTING,
     )
     there.status, there.states = "Completed", {"one": "terminated"}
-    steps(deployment)
+    step_parts(deployment)
     assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
     assert Allocation.objects.get().status == "terminated"
 
 
-def test_manifest_shows_the_values_reported_by_the_provider(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_manifest_shows_the_values_reported_by_the_provider(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     report = there.report(deployment.pk, 1)
     report["Allocations"][0] |= {"priv_addr": "172.20.0.7"}
-    reports(there, deployment, report)
+    deliver_report(there, deployment, report)
     manifest = build_deployment_manifest(again(deployment))
     (row,) = manifest["allocations"].values()
     assert (row["status"], row["priv_addr"]) == ("running", "172.20.0.7")
@@ -293,44 +305,46 @@ def test_manifest_shows_the_values_reported_by_the_provider(here: House, there: 
     ],
 )
 def test_loopback_host_of_a_provider_is_kept_only_on_the_same_machine(
-    there: Provider, used_address: str, expected: str
+    there: FakeProvider, used_address: str, expected: str
 ) -> None:
     Peer.objects.update(used_address=used_address)
     assert resolve_reported_host(there.other.did, "127.0.0.1") == expected
 
 
-def test_manifest_replaces_a_loopback_host_by_that_of_the_providers_url(here: House, there: Provider) -> None:
+def test_manifest_replaces_a_loopback_host_by_that_of_the_providers_url(
+    here: LocalSite, there: FakeProvider
+) -> None:
     there.host = "localhost"
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     assert build_deployment_manifest(again(deployment))["nodes"]["n"]["pub_addrss"] == "127.0.0.1"
 
 
 @pytest.mark.parametrize("odd", [{}, "x", {"Ports": {}}, {"Ports": {"one": ["x"]}}, {"Ports": {"one": [{}]}}])
 def test_commit_with_an_unusable_response_fails_the_deployment(
-    here: House, there: Provider, odd: Any
+    here: LocalSite, there: FakeProvider, odd: Any
 ) -> None:
     """Here and now: whoever goes on with it later could not."""
     there.odd["commit"] = odd
-    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
     ports = [{"public": 0, "private": 80, "allocation": "one"}]
-    deployment = submitted(here, allocations={"one": one}, spec={"ports": ports})
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, allocations={"one": one}, spec={"ports": ports})
+    collect_bids(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.FAILED
     assert "cannot be used" in Part.objects.get().problem["detail"]
 
 
 @pytest.mark.parametrize("odd", [None, "x", {"Status": "ShuttingDown"}])
 def test_shutdown_times_out_on_a_site_that_never_finishes_stopping(
-    here: House, there: Provider, odd: Any
+    here: LocalSite, there: FakeProvider, odd: Any
 ) -> None:
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.status = "ShuttingDown"
     if odd:
         there.odd["revert"] = odd
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
     limit_s = NUMBERS.part_stop_unreachable_s if odd else NUMBERS.part_stop_max_s
     Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=limit_s + 1))
@@ -340,27 +354,27 @@ def test_shutdown_times_out_on_a_site_that_never_finishes_stopping(
 
 
 def test_stopping_site_is_asked_again_after_a_delay_or_when_it_reports_done(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.status = "ShuttingDown"
     for _ in range(3):
-        steps(deployment)
+        step_parts(deployment)
     assert there.told.count("revert") == 1
     there.status, there.states = "Completed", {"one": "terminated"}
-    reports(there, deployment)
-    steps(deployment)
+    deliver_report(there, deployment)
+    step_parts(deployment)
     assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
 
 
-def test_shutdown_times_out_on_an_unreachable_site(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_shutdown_times_out_on_an_unreachable_site(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    steps(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
     Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s + 1))
     deployment_advance(deployment.pk)
@@ -368,39 +382,43 @@ def test_shutdown_times_out_on_an_unreachable_site(here: House, there: Provider)
     assert "told to stop as soon as it answers" in Allocation.objects.get().detail
     assert Part.objects.get().state == Part.State.REVERTING
     there.other.failures, there.status = [], "Completed"
-    asks(deployment)
+    make_messages_due(deployment)
     assert Part.objects.get().state == Part.State.ENDED
 
 
-def test_job_that_ended_before_it_started_does_not_count_as_completed(here: House, there: Provider) -> None:
-    deployment = submitted(here)
+def test_job_that_ended_before_it_started_does_not_count_as_completed(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = submit_deployment(here)
     there.status, there.states = "Failed", {"one": "terminated"}
     for number in range(1, NUMBERS.rounds_ended_there_max + 1):
-        assert bids_in(deployment).round == number
-        steps(deployment)
-        steps(deployment)
+        assert collect_bids(deployment).round == number
+        step_parts(deployment)
+        step_parts(deployment)
     assert there.told.count("allocate") == NUMBERS.rounds_ended_there_max
     assert again(deployment).status == states.FAILED
     assert deployment.allocations.get().reason == "stopped_there"
 
 
-def test_instance_stopped_by_the_provider_on_its_own_has_failed(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_instance_stopped_by_the_provider_on_its_own_has_failed(here: LocalSite, there: FakeProvider) -> None:
+    deployment = start_remote_deployment(here, there)
     there.states, there.status = {"one": "terminated"}, "Failed"
     report = there.report(deployment.pk, 1, Reason="its owner wanted the machine")
-    reports(there, deployment, report)
+    deliver_report(there, deployment, report)
     row = Allocation.objects.get()
     assert (row.status, row.reason, row.detail) == ("failed", "stopped_there", "its owner wanted the machine")
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
 
-def test_stop_is_unconfirmed_while_a_site_may_still_run_the_instance(here: House, there: Provider) -> None:
-    deployment = running(here, there)
+def test_stop_is_unconfirmed_while_a_site_may_still_run_the_instance(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = start_remote_deployment(here, there)
     Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    steps(deployment)
+    step_parts(deployment)
     Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s + 1))
     deployment_advance(deployment.pk)
     found = again(deployment)
@@ -411,6 +429,6 @@ def test_stop_is_unconfirmed_while_a_site_may_still_run_the_instance(here: House
     )
     assert Allocation.objects.get().reason == "unconfirmed"
     there.other.failures, there.status, there.states = [], "Completed", {"one": "terminated"}
-    asks(deployment)
+    make_messages_due(deployment)
     found = again(deployment)
     assert (found.status, found.outcome, list_unreached_hosts(found)) == (states.COMPLETED, "stopped", [])

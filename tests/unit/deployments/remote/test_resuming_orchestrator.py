@@ -26,11 +26,18 @@ from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
-from tests.support.reports import allocation_prepared
+from tests.support.reports import report_prepared
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY, HOUR
 from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_site import again, bids_in, reports, running, steps, take_work
+from tests.unit.deployments.played_site import (
+    again,
+    collect_bids,
+    deliver_report,
+    offer_capacity,
+    start_remote_deployment,
+    step_parts,
+)
 from tests.unit.deployments.remote.test_offline_provider import switch_off
 from workers.tasks import streams
 
@@ -55,22 +62,22 @@ def lender(there, monkeypatch):
 
 
 def run_job(here, there, spec=None, **fields):
-    job = world.allocation(
+    job = world.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"], **fields
     )
-    deployment = running(here, there, allocations={"one": job}, spec=spec or {})
-    steps(deployment)
+    deployment = start_remote_deployment(here, there, allocations={"one": job}, spec=spec or {})
+    step_parts(deployment)
     return deployment
 
 
 def report(there, deployment, **facts):
     there.facts = facts
-    reports(there, deployment)
+    deliver_report(there, deployment)
     deployment_advance(deployment.pk)
 
 
 def offer_own_machine(here):
-    take_work(here)
+    offer_capacity(here)
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
 
 
@@ -78,16 +85,16 @@ def prepare_successor(deployment):
     """Let the site's own machine win a round, and prepare the new instance. Return that."""
     BidRequest.objects.update(created_at=timezone.now() - timedelta(hours=1))
     deployment_advance(deployment.pk)
-    bids_in(deployment)
+    collect_bids(deployment)
     successor = deployment.instances.filter(node__site="").latest("round")
-    allocation_prepared(successor)
+    report_prepared(successor)
     deployment_advance(deployment.pk)
     return successor
 
 
 def evict_and_fetch(there, deployment):
     report(there, deployment, **EVICTED)
-    steps(deployment)
+    step_parts(deployment)
     store_checkpoint(list_due_checkpoints().get(), FIRST)
 
 
@@ -99,7 +106,7 @@ def last_request(there, deployment):
 def test_evicted_job_stays_assigned_to_its_lender_which_resumes_it(here, there):
     deployment = run_job(here, there)
     report(there, deployment, **EVICTED)
-    steps(deployment)
+    step_parts(deployment)
     assert (
         again(deployment).waits_for_machine
         and "paused" in deployment.reason
@@ -135,7 +142,7 @@ def test_job_continues_elsewhere_only_after_the_lender_has_given_it_up(here, the
     successor = prepare_successor(deployment)
     assert (again(successor).desired, deployment.allocations.get().desired) == ("standby", "retire")
 
-    steps(deployment)
+    step_parts(deployment)
     assert (again(successor).desired, successor.checkpoint) == ("run", FIRST)
 
 
@@ -146,7 +153,7 @@ def test_job_resumed_before_it_was_given_up_passes_on_its_newer_results(here, th
     successor = prepare_successor(deployment)
 
     there.facts = {"attempt": 2, "status": "running"}
-    steps(deployment)
+    step_parts(deployment)
     assert again(successor).desired == "standby"
     report(there, deployment, attempt=2, status="terminated")
     assert again(successor).desired == "standby"
@@ -171,7 +178,7 @@ def test_start_follows_an_attempt_that_the_lender_began_before_it_heard_of_the_s
     request_deployment_stop(deployment, "by its owner")
     deployment_advance(deployment.pk)
     there.status, there.facts = "Completed", {"attempt": 2, "status": "terminated"}
-    steps(deployment)
+    step_parts(deployment)
 
     start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now())
 
@@ -196,10 +203,10 @@ def test_start_resumes_from_results_unless_the_job_finished_or_its_program_faile
     deployment = run_job(here, there)
     there.status = "Completed"
     report(there, deployment, status=status, reason=cause)
-    steps(deployment)
+    step_parts(deployment)
     start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume)
     there.status, there.facts = "Provisioning", {"status": "pending", "attempt": 1}
-    steps(deployment)
+    step_parts(deployment)
     assert last_request(there, deployment)["Continues"] is continues
 
 
@@ -220,10 +227,10 @@ def test_older_lender_gets_no_new_fields_and_the_timeline_says_what_is_lost(here
     ],
 )
 def test_plan_says_when_a_job_would_start_without_its_results(here, there, execution, warning):
-    job = world.allocation(
+    job = world.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"} | execution, results=["out"]
     )
-    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.ensemble({"one": job}))
+    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.make_ensemble({"one": job}))
     messages = [problem.message for problem in plan.warnings if problem.path == "results"]
     assert len(messages) == bool(warning) and all(warning in message for message in messages)
 
@@ -266,7 +273,7 @@ def test_job_that_fails_after_a_move_from_copy_does_not_go_back_to_the_offline_m
     move_deployment(deployment, here.root, "", (), now=timezone.now(), deadline_s=None, from_copy=True)
     successor = prepare_successor(deployment)
     streams.keep_results(old.pk)
-    world.ended(successor, "exit_code", 1)
+    world.report_ended(successor, "exit_code", 1)
     assert deployment_advance(deployment.pk) == "Failed"
 
 
@@ -275,7 +282,7 @@ def test_move_from_copy_without_capacity_leaves_the_job_waiting(machine, here, t
     Onboarding.objects.all().delete()
     move_deployment(deployment, here.root, "", (), now=timezone.now(), deadline_s=None, from_copy=True)
     deployment_advance(deployment.pk)
-    bids_in(deployment)
+    collect_bids(deployment)
     machine.passes(HOUR)
     deployment_advance(deployment.pk)
     assert (again(deployment).update, deployment.instances.get().desired) == (None, "run")
@@ -303,7 +310,7 @@ def move_until_results_are_due(here, there):
     move_deployment(deployment, here.root, here.node.peer_id, (), now=timezone.now(), deadline_s=None)
     prepare_successor(deployment)
     there.status, there.facts = "Completed", {"status": "terminated", "reason": "stopped"}
-    steps(deployment)
+    step_parts(deployment)
     assert deployment.parts.get().state == "ended" and list_due_checkpoints()
     return deployment
 
@@ -343,7 +350,7 @@ def test_move_after_counts_only_the_time_in_which_this_site_was_on(machine, here
 
 def test_service_cannot_move_from_a_copy(here, there):
     with pytest.raises(Refusal, match="no running job with results"):
-        plan_move(running(here, there), "", from_copy=True)
+        plan_move(start_remote_deployment(here, there), "", from_copy=True)
 
 
 @pytest.mark.parametrize(
@@ -357,8 +364,8 @@ def test_service_cannot_move_from_a_copy(here, there):
     ],
 )
 def test_move_after_needs_results_and_no_volumes(fields, problem):
-    job = world.allocation(
+    job = world.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, move_after="12h", **fields
     )
     with pytest.raises(Refusal, match=problem):
-        world.parse_or_refuse(world.ensemble({"one": job}))
+        world.parse_or_refuse(world.make_ensemble({"one": job}))

@@ -16,13 +16,13 @@ from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY
 from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
 from tests.unit.deployments.remote.lending.test_taking_back import take_back
 from tests.unit.deployments.remote.test_offline_orchestrator import stay_on
 
 __all__ = ["machine"]
 pytestmark = pytest.mark.django_db
-JOB = world.allocation(executor="docker", execution={"type": "docker", "image": "a"}, results=["out"])
+JOB = world.make_allocation(executor="docker", execution={"type": "docker", "image": "a"}, results=["out"])
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def guest(node, other):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
     node.refresh_from_db()
     Peer.objects.create(did=other.did, version="0.6.0")
-    return Orchestrator(other, node, world.ensemble({"main": JOB}))
+    return FakeOrchestrator(other, node, world.make_ensemble({"main": JOB}))
 
 
 def run_job(guest, resume="unattended", leased=False):
@@ -42,7 +42,7 @@ def run_job(guest, resume="unattended", leased=False):
 
 def end_attempt(guest, cause="stopped", number=1, left_out=()):
     record_results(guest.row("main", number), AttemptResults(1, ("/work/out",), left_out))
-    world.ended(guest.row("main", number), cause, None)
+    world.report_ended(guest.row("main", number), cause, None)
     deployment_advance(guest.key)
 
 

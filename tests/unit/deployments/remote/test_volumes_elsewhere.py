@@ -33,15 +33,15 @@ from node.volume.person_keys import (
 from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
-    Provider,
+    FakeProvider,
     again,
-    bids_in,
-    running,
-    silent_for,
-    submitted,
-    take_work,
+    collect_bids,
+    offer_capacity,
+    simulate_silence,
+    start_remote_deployment,
+    submit_deployment,
 )
-from tests.unit.node.doorway import House, Sender
+from tests.unit.node.doorway import LocalSite, Sender
 
 pytestmark = pytest.mark.slow
 
@@ -50,15 +50,15 @@ across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"]
 
 def mounting(src: str = "data") -> dict[str, Any]:
     volume = {"type": "local", "src": src, "mount_destination": "/data"}
-    return {"allocations": {"one": world.allocation("service", volume=[volume])}}
+    return {"allocations": {"one": world.make_allocation("service", volume=[volume])}}
 
 
-def sent(there: Provider) -> str:
+def sent(there: FakeProvider) -> str:
     return str(there.committed["Ensemble"]["V1"]["allocations"]["one"]["volume"][0]["src"])
 
 
 @pytest.fixture
-def stored(here: House, there: Provider) -> str:
+def stored(here: LocalSite, there: FakeProvider) -> str:
     """The name of the root's volume `data` at the provider, which runs this release."""
     Peer.objects.update(version="0.3.0")
     return append_person_key("data", derive_person_key(here.root.did, there.other.did))
@@ -74,18 +74,18 @@ def test_volume_names_with_a_person_key_are_valid_and_distinct(one: str, other: 
 
 @across
 def test_earlier_release_gets_the_person_key_only_in_the_volume_name(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
     Peer.objects.update(version="0.2.0")
-    running(here, there, **mounting())
+    start_remote_deployment(here, there, **mounting())
     assert sent(there) == stored and not {"Person", "Volumes"} & there.committed.keys()
 
 
 @across
 def test_path_into_the_site_folder_resolves_to_the_users_own_volume(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    running(
+    start_remote_deployment(
         here, there, **mounting(f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/data")
     )
     assert sent(there) == stored
@@ -94,128 +94,130 @@ def test_path_into_the_site_folder_resolves_to_the_users_own_volume(
 @across
 @pytest.mark.parametrize("in_folder", [False, True])
 def test_stored_volume_name_of_another_person_resolves_to_the_users_own(
-    here: House, there: Provider, stored: str, in_folder: bool
+    here: LocalSite, there: FakeProvider, stored: str, in_folder: bool
 ) -> None:
     theirs = append_person_key("data", derive_person_key(here.person.did, there.other.did))
     folder = f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/./" if in_folder else ""
-    running(here, there, **mounting(folder + theirs))
+    start_remote_deployment(here, there, **mounting(folder + theirs))
     assert split_person_key(sent(there)) == (theirs, split_person_key(stored)[1])
 
 
 @across
 def test_a_path_does_not_mount_a_volume_that_several_people_used(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    running(here, there, **mounting())
-    take_work(here)
+    start_remote_deployment(here, there, **mounting())
+    offer_capacity(here)
     Volume.objects.update(stored_as="data", disputed=True)
     path = f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/data"
     for spec in ({}, {"peer": there.peer_id}):
         with pytest.raises(Refusal, match="is a path of the host"):
-            submitted(here, **mounting(path), metadata={"name": "refused"}, spec=spec)
+            submit_deployment(here, **mounting(path), metadata={"name": "refused"}, spec=spec)
     Volume.objects.update(disputed=False)
-    running(here, there, **mounting(path), metadata={"name": "next"})
+    start_remote_deployment(here, there, **mounting(path), metadata={"name": "next"})
     assert sent(there) == "data"
 
 
 @across
 def test_next_commit_lists_the_volume_that_must_already_exist(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    running(here, there, **mounting())
+    start_remote_deployment(here, there, **mounting())
     assert there.committed["Volumes"] == {}
-    take_work(here)
-    running(here, there, **mounting(), metadata={"name": "next"})
+    offer_capacity(here)
+    start_remote_deployment(here, there, **mounting(), metadata={"name": "next"})
     assert there.committed["Volumes"] == {there.peer_id: [stored]}
 
 
 @across
-def test_remote_volume_in_use_is_not_deleted(here: House, there: Provider, stored: str) -> None:
-    running(here, there, **mounting())
+def test_remote_volume_in_use_is_not_deleted(here: LocalSite, there: FakeProvider, stored: str) -> None:
+    start_remote_deployment(here, there, **mounting())
     with pytest.raises(Refusal, match="is mounted by"):
         delete_volume(Volume.objects.get())
 
 
 @across
 def test_work_with_a_volume_on_a_silent_provider_is_not_placed_elsewhere(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    running(here, there, **mounting())
-    take_work(here)
+    start_remote_deployment(here, there, **mounting())
+    offer_capacity(here)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    refused = submitted(here, **mounting(), metadata={"name": "refused"})
-    bids_in(refused)
+    refused = submit_deployment(here, **mounting(), metadata={"name": "refused"})
+    collect_bids(refused)
     assert again(refused).status == "Failed" and "its volumes are on the node" in refused.reason
     tree = mounting() | {"nodes": {"n": {"allocations": ["one"]}}}
-    waiting = world.submit(here.node, here.root, tree, name="waiting", queue=True)
+    waiting = world.submit_ensemble(here.node, here.root, tree, name="waiting", queue=True)
     deployment_advance(waiting.pk)
-    bids_in(waiting)
+    collect_bids(waiting)
     assert again(waiting).queued_at is not None and not waiting.allocations.exists()
 
 
 @across
 def test_redeploy_leaves_a_lost_provider_and_reports_the_volume_left_behind(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    deployment = running(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
-    take_work(here)
-    silent_for(timedelta(seconds=NUMBERS.part_lost_s + 1))
+    deployment = start_remote_deployment(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
+    offer_capacity(here)
+    simulate_silence(timedelta(seconds=NUMBERS.part_lost_s + 1))
     assert deployment.allocations.get().node == here.node
     assert deployment.events.filter(text__startswith="the volume data stays behind on").count() == 1
 
 
-def _of_another(here: House, like: Deployment) -> Deployment:
-    return world.submit(here.node, here.person, like.ensemble, name="another")
+def _of_another(here: LocalSite, like: Deployment) -> Deployment:
+    return world.submit_ensemble(here.node, here.person, like.ensemble, name="another")
 
 
 @across
 def test_legacy_volume_belongs_to_the_only_person_who_ran_work_there(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    running(here, there)
+    start_remote_deployment(here, there)
     sync_remote_volumes(
         there.other.did, [StoredVolume(peer=there.peer_id, name="data")], timezone.now(), whole=True
     )
-    take_work(here)
-    running(here, there, **mounting(), metadata={"name": "next"})
+    offer_capacity(here)
+    start_remote_deployment(here, there, **mounting(), metadata={"name": "next"})
     assert sent(there) == "data"
 
 
 @across
 def test_providers_volume_list_restores_rows_missing_from_a_backup(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    theirs = running(here, there, **mounting("other"))
+    theirs = start_remote_deployment(here, there, **mounting("other"))
     Part.objects.create(deployment=_of_another(here, theirs), site=there.other.did, epoch=1)
     listed = [StoredVolume(peer=there.peer_id, name=name, used_bytes=7) for name in (stored, "before")]
     sync_remote_volumes(there.other.did, listed, timezone.now(), whole=True)
     found = {row.name: (row.owner, row.used_bytes, bool(row.missing_at)) for row in Volume.objects.all()}
     assert found == {"data": (here.root, 7, False), "before": (None, 7, False), "other": (here.root, 0, True)}
-    told = submitted(here, **mounting("before"), metadata={"name": "next"}).events.get(data__has_key="volume")
+    told = submit_deployment(here, **mounting("before"), metadata={"name": "next"}).events.get(
+        data__has_key="volume"
+    )
     assert "an administrator can give it to you" in told.text
 
 
 @across
 def test_volume_list_from_before_the_start_marks_no_volume_missing(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
     asked_at = timezone.now()
-    running(here, there, **mounting())
+    start_remote_deployment(here, there, **mounting())
     sync_remote_volumes(there.other.did, [], asked_at, whole=True)
     assert Volume.objects.get().missing_at is None
 
 
 @across
 def test_assigned_remote_volume_keeps_its_name_at_the_provider(
-    here: House, there: Provider, stored: str
+    here: LocalSite, there: FakeProvider, stored: str
 ) -> None:
-    node = running(here, there, **mounting()).allocations.get().node
+    node = start_remote_deployment(here, there, **mounting()).allocations.get().node
     with pytest.raises(Refusal, match="has another volume called data"):
         assign_remote_volume(node, "data", here.root, "data")
     with pytest.raises(Refusal, match="mounts the volume"):
         assign_remote_volume(node, stored, here.person, "data")
     assign_remote_volume(node, "data", here.root, "older")
-    running(here, there, **mounting("older"), metadata={"name": "next"})
+    start_remote_deployment(here, there, **mounting("older"), metadata={"name": "next"})
     assert sent(there) == "data" and Deployment.objects.count() == 2
 
 
@@ -231,7 +233,7 @@ def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
 
 
 @across
-def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: House) -> None:
+def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: LocalSite) -> None:
     site, other = (ensure_peer_identity(Sender().did) for _ in range(2))
     for owner in (site, other, here.person):
         grant_capabilities(here.node.identity, owner.did, ["/dms/deployment"], timedelta(days=1))

@@ -32,9 +32,9 @@ from deployments.rules.paths import build_allocation_path
 from node.actors.registry import Call
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.models import Node, Peer, Reservation
-from tests.support.reports import allocation_prepared
+from tests.support.reports import report_prepared
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, Orchestrator, allocate, commit
+from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator, allocate, commit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -55,7 +55,7 @@ def silent_for(seconds: float) -> None:
         deployment_advance(key)
 
 
-def test_instance_reserves_capacity_and_starts_only_when_desired_to_run(site: Orchestrator) -> None:
+def test_instance_reserves_capacity_and_starts_only_when_desired_to_run(site: FakeOrchestrator) -> None:
     site.hold("one")
     assert (site.job.status, site.row("one").execution_id, Reservation.objects.count()) == (
         states.COMMITTING,
@@ -68,7 +68,7 @@ def test_instance_reserves_capacity_and_starts_only_when_desired_to_run(site: Or
     assert respond_with_job_report(ID, timezone.now()).generation == 2
 
 
-def test_repeated_late_and_reordered_part_requests_change_nothing(site: Orchestrator) -> None:
+def test_repeated_late_and_reordered_part_requests_change_nothing(site: FakeOrchestrator) -> None:
     site.run("one")
     site.run("two", number=2)
     site.stop("one")
@@ -79,7 +79,7 @@ def test_repeated_late_and_reordered_part_requests_change_nothing(site: Orchestr
     assert rows() == before
 
 
-def test_part_request_that_skips_generations_gives_the_same_job_state(site: Orchestrator) -> None:
+def test_part_request_that_skips_generations_gives_the_same_job_state(site: FakeOrchestrator) -> None:
     site.hold("one", "two")
     site.wish("run", "one", "two").message()  # it is lost
     site.wish("stop", "one").send()
@@ -93,7 +93,7 @@ def test_part_request_that_skips_generations_gives_the_same_job_state(site: Orch
     assert site.row("two").execution_id
 
 
-def test_job_that_ended_by_itself_sleeps_when_its_deployment_does(site: Orchestrator) -> None:
+def test_job_that_ended_by_itself_sleeps_when_its_deployment_does(site: FakeOrchestrator) -> None:
     site.run("one")
     site.stop("one")
     Deployment.objects.update(desired="run")  # as after a wake that this site has refused
@@ -101,7 +101,7 @@ def test_job_that_ended_by_itself_sleeps_when_its_deployment_does(site: Orchestr
     assert site.job.asleep_at is not None
 
 
-def test_a_second_ensemble_node_joins_a_job_that_runs(site: Orchestrator) -> None:
+def test_a_second_ensemble_node_joins_a_job_that_runs(site: FakeOrchestrator) -> None:
     site.run("one")
     neighbour = Allocation.objects.filter(name="one").values().get()
     site.run("two", number=2)
@@ -109,7 +109,7 @@ def test_a_second_ensemble_node_joins_a_job_that_runs(site: Orchestrator) -> Non
     assert (site.job.status, runs(site.row("two", 2)), Job.objects.count()) == (states.RUNNING, True, 1)
 
 
-def test_refused_added_instance_leaves_the_job_unchanged(site: Orchestrator) -> None:
+def test_refused_added_instance_leaves_the_job_unchanged(site: FakeOrchestrator) -> None:
     site.run("one")
     site.bid(2, "two")
     Node.objects.update(draining_at=timezone.now())
@@ -119,7 +119,7 @@ def test_refused_added_instance_leaves_the_job_unchanged(site: Orchestrator) -> 
     assert rows() == before
 
 
-def test_added_instance_that_is_not_started_in_time_expires_alone(site: Orchestrator) -> None:
+def test_added_instance_that_is_not_started_in_time_expires_alone(site: FakeOrchestrator) -> None:
     site.run("one")
     site.hold("two", number=2)
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
@@ -130,7 +130,7 @@ def test_added_instance_that_is_not_started_in_time_expires_alone(site: Orchestr
 
 @pytest.mark.parametrize("names", [("one", "two"), ("one",)], ids=["beside another", "the last"])
 def test_a_stopped_instance_starts_again_as_its_next_attempt(
-    site: Orchestrator, names: tuple[str, ...]
+    site: FakeOrchestrator, names: tuple[str, ...]
 ) -> None:
     site.run(*names)
     site.stop("one")
@@ -142,25 +142,25 @@ def test_a_stopped_instance_starts_again_as_its_next_attempt(
     assert Allocation.objects.count() == Reservation.objects.count() == len(names)
 
 
-def test_start_cancels_an_unfinished_stop(site: Orchestrator) -> None:
+def test_start_cancels_an_unfinished_stop(site: FakeOrchestrator) -> None:
     site.run("one", "two")
     site.wish("stop", "one").send()
     site.start("one")
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     assert (site.row("one").status, site.row("one").attempt) == ("pending", 2)
 
 
 @pytest.mark.parametrize("name", ["one", "two"], ids=["it has stopped", "it is stopping"])
-def test_job_that_is_ending_refuses_a_start_as_temporary(site: Orchestrator, name: str) -> None:
+def test_job_that_is_ending_refuses_a_start_as_temporary(site: FakeOrchestrator, name: str) -> None:
     site.run("one", "two")
     site.wish("stop", "one", "two").send()
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     with pytest.raises(Refusal) as refused:
         site.start(name)
     assert refused.value.code == "previous_epoch_ending"
 
 
-def test_only_leased_instances_end_with_the_lease(site: Orchestrator) -> None:
+def test_only_leased_instances_end_with_the_lease(site: FakeOrchestrator) -> None:
     site.run("one", leased=True)
     site.run("two", number=2)
     silent_for(21)
@@ -168,16 +168,16 @@ def test_only_leased_instances_end_with_the_lease(site: Orchestrator) -> None:
     assert (site.row("one").stopping, runs(site.row("two", 2)), site.job.stopping) == (True, True, False)
 
 
-def test_instance_that_was_given_back_is_not_restarted_by_a_later_part(site: Orchestrator) -> None:
+def test_instance_that_was_given_back_is_not_restarted_by_a_later_part(site: FakeOrchestrator) -> None:
     site.run("one", leased=True)
     site.run("two", number=2)
     silent_for(21)
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     site.start("one")
     assert (site.row("one").status, site.row("one").attempt) == ("terminated", 1)
 
 
-def test_part_request_that_starts_nothing_leaves_the_lease_unchanged(site: Orchestrator) -> None:
+def test_part_request_that_starts_nothing_leaves_the_lease_unchanged(site: FakeOrchestrator) -> None:
     """The orchestrator is back from a planned absence, for which it had given a long lease."""
     site.run("one", "two", leased=True)
     Job.objects.update(lease_s=600, confirmed_at=timezone.now() - timedelta(seconds=300))
@@ -186,7 +186,7 @@ def test_part_request_that_starts_nothing_leaves_the_lease_unchanged(site: Orche
 
 
 @pytest.fixture
-def second(site: Orchestrator) -> Node:
+def second(site: FakeOrchestrator) -> Node:
     """A second node of the provider, on which `one` runs. `two` runs on the first one."""
     site.run("two")
     made = world.make_node()
@@ -198,7 +198,7 @@ def second(site: Orchestrator) -> Node:
     return made
 
 
-def test_lost_node_fails_only_its_own_instances_of_the_job(site: Orchestrator, second: Node) -> None:
+def test_lost_node_fails_only_its_own_instances_of_the_job(site: FakeOrchestrator, second: Node) -> None:
     Node.objects.filter(pk=second.pk).update(lost_at=timezone.now() - timedelta(hours=1))
     deployment_advance(ID)
     one = site.report()["one", 2]
@@ -206,7 +206,9 @@ def test_lost_node_fails_only_its_own_instances_of_the_job(site: Orchestrator, s
     assert (runs(site.row("two")), site.job.stopping) == (True, False)
 
 
-def test_end_of_guest_hours_stops_only_the_instances_on_that_node(site: Orchestrator, second: Node) -> None:
+def test_end_of_guest_hours_stops_only_the_instances_on_that_node(
+    site: FakeOrchestrator, second: Node
+) -> None:
     today = timezone.now()
     later = {"from": f"{today + timedelta(hours=2):%H:%M}", "to": f"{today + timedelta(hours=3):%H:%M}"}
     Node.objects.filter(pk=second.pk).update(
@@ -217,46 +219,46 @@ def test_end_of_guest_hours_stops_only_the_instances_on_that_node(site: Orchestr
     assert (site.row("one", 2).stopping, runs(site.row("two")), site.job.stopping) == (True, True, False)
 
 
-def test_a_successor_never_starts_before_the_job_of_its_predecessor_has_ended(site: Orchestrator) -> None:
+def test_a_successor_never_starts_before_the_job_of_its_predecessor_has_ended(site: FakeOrchestrator) -> None:
     site.tree["allocations"]["one"]["resources"]["cpu"]["cores"] = 2  # the whole node
     site.run("one")
-    new = Orchestrator(site.site, site.node, site.tree, key="cd" * 32)
+    new = FakeOrchestrator(site.site, site.node, site.tree, key="cd" * 32)
     new.bid(1, "one", Predecessors=[ID])
     new.wish("hold", "one").send()
     new.wish("standby", "one").send()
     assert new.report()["one", 1].observed.prepared_at is None
-    allocation_prepared(new.row("one"))
+    report_prepared(new.row("one"))
     assert new.report()["one", 1].observed.prepared_at is not None
     new.wish("run", "one").send()  # too early
     assert (runs(site.row("one")), new.row("one").execution_id) == (True, "")
     site.wish("stop", "one").send()
     deployment_advance(new.key)
     assert new.row("one").execution_id == ""
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     deployment_advance(ID)
     deployment_advance(new.key)
     assert new.row("one").execution_id and world.started(new.row("one"))
 
 
-def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site: Orchestrator) -> None:
+def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site: FakeOrchestrator) -> None:
     site.run("one")
     site.hold("one", number=2)
     del site.wishes["one", 1]
     site.wish("run", "one", number=2).send()
     assert (site.row("one").stopping, site.row("one", 2).execution_id) == (True, "")
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     deployment_advance(ID)
     assert (site.row("one", 2).pk.endswith("~2"), site.row("one", 2).attempt) == (True, 2)
     assert list(site.report()) == [("one", 2)]
 
 
-def test_instance_that_moved_here_is_addressed_by_its_round(site: Orchestrator) -> None:
+def test_instance_that_moved_here_is_addressed_by_its_round(site: FakeOrchestrator) -> None:
     site.run("one")
     site.run("two", number=2)
     assert jobs.get_job_instance(site.site, ID, 1, "m.two~2") == site.row("two", 2)
 
 
-def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -> None:
+def test_messages_reach_the_instance_whose_round_they_name(site: FakeOrchestrator) -> None:
     site.run("one")
     site.hold("one", number=2)
     site.wish("standby", "one", number=2).send()
@@ -277,7 +279,7 @@ def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -
         assert [one["ram_used_bytes"] for one in usage.samples] == used
 
 
-def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: Orchestrator) -> None:
+def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: FakeOrchestrator) -> None:
     site.bid(1, "one", "two")
     commit(site.site, site.node, site.tree)
     allocate(site.site, lease_s=20)
@@ -299,14 +301,14 @@ def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: Orches
     assert (site.row("one").stopping, runs(site.row("two"))) == (True, True)
 
 
-def test_legacy_commit_is_started_by_a_part_request_after_an_upgrade(site: Orchestrator) -> None:
+def test_legacy_commit_is_started_by_a_part_request_after_an_upgrade(site: FakeOrchestrator) -> None:
     site.bid(1, "one", "two")
     commit(site.site, site.node, site.tree)
     site.wish("run", "one", "two").send()
     assert Allocation.objects.exclude(execution_id="").count() == Reservation.objects.count() == 2
 
 
-def test_restored_provider_does_not_start_instances_it_has_no_record_of(site: Orchestrator) -> None:
+def test_restored_provider_does_not_start_instances_it_has_no_record_of(site: FakeOrchestrator) -> None:
     """Its backup has `one`, which has moved since, and lacks `two`."""
     site.run("one")
     site.wishes, site.generation = {}, 9
@@ -314,13 +316,13 @@ def test_restored_provider_does_not_start_instances_it_has_no_record_of(site: Or
     assert (list(site.report()), site.row("one").stopping) == ([("one", 1)], True)
 
 
-def test_part_request_for_an_unknown_job_is_refused(site: Orchestrator) -> None:
+def test_part_request_for_an_unknown_job_is_refused(site: FakeOrchestrator) -> None:
     with pytest.raises(Refusal) as refused:
         site.wish("run", "one").send()
     assert (refused.value.code, Deployment.objects.count()) == ("not_found", 0)
 
 
-def test_late_report_response_does_not_stop_a_job_that_was_restarted(site: Orchestrator) -> None:
+def test_late_report_response_does_not_stop_a_job_that_was_restarted(site: FakeOrchestrator) -> None:
     site.run("one")
     report = find_due_job_report(ID, timezone.now()) or pytest.fail("a report is due")
     site.send()
@@ -331,7 +333,7 @@ def test_late_report_response_does_not_stop_a_job_that_was_restarted(site: Orche
     assert site.job.stopping
 
 
-def test_kept_container_is_removed_when_its_instance_is_omitted(site: Orchestrator) -> None:
+def test_kept_container_is_removed_when_its_instance_is_omitted(site: FakeOrchestrator) -> None:
     Peer.objects.create(did=site.site.did, version="0.3.0")
     execution = {"type": "docker", "image": "web:1", "keep_container": True}
     site.tree["allocations"]["one"] |= {"executor": "docker", "execution": execution}
@@ -343,7 +345,7 @@ def test_kept_container_is_removed_when_its_instance_is_omitted(site: Orchestrat
     assert (list_kept_containers().count(), site.job.status) == (0, states.COMPLETED)
 
 
-def test_starting_a_job_that_is_being_deleted_returns_not_found(site: Orchestrator) -> None:
+def test_starting_a_job_that_is_being_deleted_returns_not_found(site: FakeOrchestrator) -> None:
     site.run("one")
     site.stop("one")
     removal.delete_ended_deployments([ID], actor="")

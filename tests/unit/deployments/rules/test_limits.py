@@ -57,7 +57,7 @@ def test_workload_furthest_over_its_reservation_is_stopped(used: dict, offered: 
 )
 def test_a_workload_with_a_limit_needs_no_disk_of_its_own(disk: dict, fault: str) -> None:
     resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": disk}
-    tree = world.ensemble({"one": world.allocation(resources=resources)})
+    tree = world.make_ensemble({"one": world.make_allocation(resources=resources)})
     parsed = parse_ensemble(json.dumps(tree))
     assert [problem.message for problem in parsed.errors] == ([fault] if fault else [])
     if not fault:

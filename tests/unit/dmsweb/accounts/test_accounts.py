@@ -22,14 +22,14 @@ from dmsweb.accounts.services import (
     set_user_password,
 )
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
-from tests.unit.node.doorway import house
+from tests.unit.node.doorway import create_local_site
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 

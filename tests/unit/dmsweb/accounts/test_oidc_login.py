@@ -20,7 +20,7 @@ from dmsweb.accounts.openid.rules.claims import verify_id_token
 from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError, validate_discovery_document
 from dmsweb.accounts.openid.rules.groups import GroupRule, parse_group_rules
 from dmsweb.accounts.roles import assign_role, get_role_name, save_role
-from tests.support.identity_provider import KEY_ID, identity_provider
+from tests.support.identity_provider import KEY_ID, run_identity_provider
 from tests.unit.dmsweb.conftest import PASSWORD
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,7 @@ START, BACK = "/account/oidc/oidc/login/", "/account/oidc/oidc/login/callback/"
 def provider(people, settings):
     """A provider that the site is told about."""
     cache.clear()
-    with identity_provider() as running:
+    with run_identity_provider() as running:
         app = {
             "provider_id": "oidc",
             "name": "Acme",
@@ -47,7 +47,7 @@ def provider(people, settings):
     cache.clear()
 
 
-def leave(client, provider, where=START):
+def start_login(client, provider, where=START):
     """Go to the provider; return what it is asked."""
     page = client.post(where)
     assert page.status_code == 200, page.content
@@ -60,7 +60,7 @@ def leave(client, provider, where=START):
 
 
 def log_in(client, provider, where=START):
-    asked = leave(client, provider, where)
+    asked = start_login(client, provider, where)
     return client.get(BACK, {"code": "c", "state": asked["state"]})
 
 
@@ -71,7 +71,7 @@ def connected(people, provider):
 def test_user_with_a_connected_provider_account_can_log_in(people, provider):
     connected(people, provider)
     client = Client()
-    asked = leave(client, provider)
+    asked = start_login(client, provider)
     assert set(asked["scope"].split()) == {"openid", "profile", "email"}
     assert asked["code_challenge_method"] == "S256"
     answer = client.get(BACK, {"code": "c", "state": asked["state"]})
@@ -213,7 +213,9 @@ def test_backchannel_logout_ends_the_matching_sessions(people, provider):
 
 
 def test_query_parameters_cannot_alter_the_authorization_request(people, provider):
-    asked = leave(Client(), provider, f"{START}?scope=everything&auth_params=nonce%3Dmine%26prompt%3Dnone")
+    asked = start_login(
+        Client(), provider, f"{START}?scope=everything&auth_params=nonce%3Dmine%26prompt%3Dnone"
+    )
     assert "everything" not in asked["scope"]
     assert "prompt" not in asked
     assert asked["nonce"] != "mine"
@@ -251,7 +253,7 @@ def test_invitation_that_is_no_longer_valid_creates_no_account(people, provider)
     path = invite_person(by=people.identity("bob"), role="guest")[1]
     client = Client()
     client.get(path)
-    asked = leave(client, provider)
+    asked = start_login(client, provider)
     save_role("host", ["/dms/user"])
     answer = client.get(BACK, {"code": "c", "state": asked["state"]})
     assert answer.status_code == 403
@@ -307,7 +309,7 @@ def test_each_invalid_provider_response_is_refused_with_an_explanation(people, p
     for lie, words in LIES:
         cache.clear()
         client = Client()
-        asked = leave(client, provider)
+        asked = start_login(client, provider)
         for name, value in lie.items():
             setattr(provider, name, value)
         answer = client.get(BACK, {"code": "c", "state": asked["state"]})
@@ -321,7 +323,7 @@ def test_each_invalid_provider_response_is_refused_with_an_explanation(people, p
 
 def test_a_state_of_another_browser_is_refused_before_the_provider_is_asked(people, provider):
     connected(people, provider)
-    asked = leave(Client(), provider)
+    asked = start_login(Client(), provider)
     provider.asked.clear()
     for state in (asked["state"], "made-up", ""):
         answer = Client().get(BACK, {"code": "c", "state": state})
@@ -334,19 +336,19 @@ def test_response_from_a_different_issuer_is_refused(people, provider):
     connected(people, provider)
     client = Client()
     for issuer, status in (("https://evil.example", 403), (provider.url, 302)):
-        asked = leave(client, provider)
+        asked = start_login(client, provider)
         answer = client.get(BACK, {"code": "c", "state": asked["state"], "iss": issuer})
         assert answer.status_code == status
 
 
 def test_provider_error_is_shown_as_escaped_text(people, provider):
     client = Client()
-    asked = leave(client, provider)
+    asked = start_login(client, provider)
     told = {"state": asked["state"], "error": "server_error", "error_description": "<script>no"}
     answer = client.get(BACK, told)
     assert answer.status_code == 403
     assert b"server_error &lt;script&gt;no" in answer.content
-    asked = leave(client, provider)
+    asked = start_login(client, provider)
     for known in ({"state": asked["state"]}, {}):
         stopped = client.get(BACK, known | {"error": "access_denied"})
         assert stopped.status_code == 200
@@ -355,7 +357,7 @@ def test_provider_error_is_shown_as_escaped_text(people, provider):
 
 def test_unreachable_provider_gives_503_with_an_explanation(people, settings, provider):
     client = Client()
-    asked = leave(client, provider)
+    asked = start_login(client, provider)
     apps = settings.SOCIALACCOUNT_PROVIDERS["openid_connect"]["APPS"]
     apps[0]["settings"]["server_url"] = "http://127.0.0.1:1"
     for answer in (client.post(START), client.get(BACK, {"code": "c", "state": asked["state"]})):
@@ -365,7 +367,7 @@ def test_unreachable_provider_gives_503_with_an_explanation(people, settings, pr
 
 
 def test_symmetric_and_unsigned_tokens_are_refused():
-    with identity_provider() as running:
+    with run_identity_provider() as running:
         told = {"issuer": running.url, "client": running.client, "nonce": ""}
         claims = verify_id_token(running.id_token(), running.keys(), **told)
         assert claims["sub"] == running.sub

@@ -20,10 +20,10 @@ from dmsweb.accounts.token.services import create_api_token
 from dmsweb.proxy import gate
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import played, tree
-from tests.unit.deployments.updating import service as described
-from tests.unit.dmsweb.behind_open import Service, site_before_a_service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
+from tests.unit.deployments.updating import make_service as described
+from tests.unit.deployments.updating import make_service_ensemble, run_until_settled
+from tests.unit.dmsweb.behind_open import Service, run_site_with_service
+from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}
@@ -33,7 +33,7 @@ class Scene:
     """Bob's private services `web` and `api`. Charlie may use them, and has a token for `web`."""
 
     def __init__(self, people: Any, service: Service) -> None:
-        self.people, self.service, self.shop = people, service, Shop(people)
+        self.people, self.service, self.shop = people, service, PublishedService(people)
         self.shop.run(web=described(), api=described())
         self.shop.ask("publish", **WEB, Access="login")
         self.api = self.shop.ask("open", **WEB | {"AllocationName": "api"}, Web=True)["WebName"]
@@ -52,14 +52,14 @@ class Scene:
     def deploy_again(self, *, ended_days_ago: int) -> None:
         ended = timezone.now() - timedelta(days=ended_days_ago)
         Deployment.objects.update(status="Completed", completed_at=ended)
-        given = tree(web=described()) | {"metadata": {"name": "shop"}}
-        played(world.submit(self.people.node, self.people.identity("bob"), given))
+        given = make_service_ensemble(web=described()) | {"metadata": {"name": "shop"}}
+        run_until_settled(world.submit_ensemble(self.people.node, self.people.identity("bob"), given))
 
 
 @pytest.fixture
 async def scene(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
     monkeypatch.setattr(gate, "NUMBERS", replace(NUMBERS, visit_recheck_s=1e-6))
-    async with site_before_a_service(monkeypatch) as service:
+    async with run_site_with_service(monkeypatch) as service:
         yield await sync_to_async(Scene)(people, service)
 
 

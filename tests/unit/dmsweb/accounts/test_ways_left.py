@@ -30,39 +30,40 @@ from node.models import Peer, ShownToken
 from node.peers.exclusions import clear_blocked_cache
 from node.peers.services.peers import upsert_peer
 from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check, given, lets_in
-from tests.unit.node.doorway import House, Sender, house
-from tests.unit.node.other_site import Other
+from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check_capability, is_admitted
+from tests.unit.node.cap.test_cap_check import delegate_capabilities as given
+from tests.unit.node.doorway import LocalSite, Sender, create_local_site
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
 THIRD = encode_did_key(ORG.public)
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
     clear_blocked_cache()
 
 
-def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
+def call(here: LocalSite, path: str, **payload: Any) -> dict[str, Any]:
     return invocation.invoke(identity=here.root, path=path, payload=payload, source="rest").wire()
 
 
-def granted(here: House, did: str, *paths: str, anchored: bool = False) -> tuple[Token, int]:
+def granted(here: LocalSite, did: str, *paths: str, anchored: bool = False) -> tuple[Token, int]:
     token = grant_capabilities(here.node.identity, did, paths or ["/test"], timedelta(days=1))
     if anchored:
         contexts.add_anchors("dms", require=[token])
     return token, TokenRow.objects.latest("pk").pk
 
 
-def joined(here: House) -> tuple[Sender, int]:
+def joined(here: LocalSite) -> tuple[Sender, int]:
     sender = Sender()
-    upsert_peer(Other(key=sender.key).record(), Peer.Via.JOINED)
+    upsert_peer(FakeSite(key=sender.key).record(), Peer.Via.JOINED)
     return sender, granted(here, sender.did, anchored=True)[1]
 
 
-def close(here: House, command: Dms, way: dict[str, Any]) -> None:
+def close(here: LocalSite, command: Dms, way: dict[str, Any]) -> None:
     for line in way["Command"].split(" && "):
         words = shlex.split(line)[1:]
         if words[:3] == ["machines", "peers", "end"]:  # this verb needs a running site
@@ -71,41 +72,41 @@ def close(here: House, command: Dms, way: dict[str, Any]) -> None:
             command(*words)
 
 
-def test_revocation_reports_access_that_remains_through_a_third_site(here: House, command: Dms) -> None:
+def test_revocation_reports_access_that_remains_through_a_third_site(here: LocalSite, command: Dms) -> None:
     sender, number = joined(here)
     granted(here, THIRD, anchored=True)
     # Its own token decides about this message. The other one only comes along.
     own, third = Token.parse(TokenRow.objects.get(pk=number).document), given(ORG, sender.did, WHO)
-    assert lets_in(here, sender, own, third)
+    assert is_admitted(here, sender, own, third)
     (way,) = command("cap", "revoke", str(number))["ways"]
     assert "holds a token from" in way["Through"]
     assert (way["Capabilities"], way["Command"]) == ([WHO], f"./dms machines peers end {sender.did}")
     assert "its jobs here are stopped" in way["Effect"]
-    assert check(here, sender.did)["Allowed"] and lets_in(here, sender, own, third)
+    assert check_capability(here, sender.did)["Allowed"] and is_admitted(here, sender, own, third)
     close(here, command, way)
-    assert not check(here, sender.did)["Allowed"] and not lets_in(here, sender, own, third)
+    assert not check_capability(here, sender.did)["Allowed"] and not is_admitted(here, sender, own, third)
     assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
 
 
-def test_revocation_mentions_a_possible_token_from_a_trusted_site(here: House) -> None:
+def test_revocation_mentions_a_possible_token_from_a_trusted_site(here: LocalSite) -> None:
     sender, number = joined(here)
     assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
     granted(here, THIRD, anchored=True)
     (way,) = call(here, "/dms/cap/revoke", ID=number)["Ways"]
     assert "has shown none" in way["Through"]
-    assert not check(here, sender.did)["Allowed"]
+    assert not check_capability(here, sender.did)["Allowed"]
 
 
-def test_presented_token_counts_once_its_issuer_is_trusted(here: House) -> None:
+def test_presented_token_counts_once_its_issuer_is_trusted(here: LocalSite) -> None:
     sender, number = joined(here)
     call(here, "/dms/cap/revoke", ID=number)
-    assert not lets_in(here, sender, given(ORG, sender.did))
-    assert not check(here, sender.did)["Allowed"]
+    assert not is_admitted(here, sender, given(ORG, sender.did))
+    assert not check_capability(here, sender.did)["Allowed"]
     granted(here, THIRD, anchored=True)
-    assert check(here, sender.did)["Allowed"]
+    assert check_capability(here, sender.did)["Allowed"]
 
 
-def test_each_remaining_access_path_has_a_command_that_closes_it(here: House, command: Dms) -> None:
+def test_each_remaining_access_path_has_a_command_that_closes_it(here: LocalSite, command: Dms) -> None:
     sender = Sender().trusted()
     number = granted(here, sender.did)[1]
     granted(here, sender.did, WHO)
@@ -113,38 +114,38 @@ def test_each_remaining_access_path_has_a_command_that_closes_it(here: House, co
     add_root_anchor(encode_did_key(STRANGER.public))
     contexts.add_anchors("dms", require=[given(here.key, sender.did), given(here.key, THIRD, "/")])
     brought = [given(ORG, sender.did), given(STRANGER, sender.did)]
-    assert all(lets_in(here, sender, token) for token in brought)
+    assert all(is_admitted(here, sender, token) for token in brought)
     ways = call(here, "/dms/cap/revoke", ID=number)["Ways"]
     assert len(ways) == 5
     for way in ways:
-        assert check(here, sender.did)["Allowed"] and lets_in(here, sender, *brought)
+        assert check_capability(here, sender.did)["Allowed"] and is_admitted(here, sender, *brought)
         close(here, command, way)
-    assert not check(here, sender.did)["Allowed"] and not lets_in(here, sender, *brought)
+    assert not check_capability(here, sender.did)["Allowed"] and not is_admitted(here, sender, *brought)
 
 
-def test_removing_an_anchor_reports_the_remaining_agreement_token(here: House, command: Dms) -> None:
+def test_removing_an_anchor_reports_the_remaining_agreement_token(here: LocalSite, command: Dms) -> None:
     sender = Sender()
     token, number = granted(here, sender.did, anchored=True)
     (way,) = call(here, "/dms/cap/remove", Kind="require", Key=token.key)["Ways"]
     assert way["Command"] == f"./dms people cap revoke {number}"
     add_root_anchor(sender.did)
     assert command("cap", "remove", "--root", sender.did)["ways"] == [way]
-    assert lets_in(here, sender)
+    assert is_admitted(here, sender)
     close(here, command, way)
-    assert not lets_in(here, sender)
+    assert not is_admitted(here, sender)
 
 
-def test_blocking_a_site_also_denies_keys_that_it_delegated_to(here: House, command: Dms) -> None:
+def test_blocking_a_site_also_denies_keys_that_it_delegated_to(here: LocalSite, command: Dms) -> None:
     sender, friend = joined(here)[0], Sender()
     (way,) = call(here, "/dms/node/peers/block", DID=sender.did)["Ways"]
     passed_on = given(sender.key, friend.did)
-    assert lets_in(here, friend, passed_on)
+    assert is_admitted(here, friend, passed_on)
     close(here, command, way)
-    assert not lets_in(here, friend, passed_on)
+    assert not is_admitted(here, friend, passed_on)
 
 
 def test_blocking_on_the_site_page_lists_remaining_access_paths(people) -> None:
-    other = Other()
+    other = FakeSite()
     upsert_peer(other.record(), Peer.Via.JOINED)
     grant_capabilities(people.node.identity, other.did, ["/test"], timedelta(days=1))
     page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
@@ -155,7 +156,7 @@ def test_blocking_on_the_site_page_lists_remaining_access_paths(people) -> None:
     )
 
 
-def test_demotion_lists_the_grants_that_exceed_the_new_role(here: House, command: Dms) -> None:
+def test_demotion_lists_the_grants_that_exceed_the_new_role(here: LocalSite, command: Dms) -> None:
     assign_role(here.person.user, "deployer")
     granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
     number = granted(here, here.person.did, "/dms/node/deployment/new")[1]
@@ -166,13 +167,13 @@ def test_demotion_lists_the_grants_that_exceed_the_new_role(here: House, command
     )
 
 
-def test_grants_of_a_disabled_account_fail_both_authorization_and_the_check_command(here: House) -> None:
+def test_grants_of_a_disabled_account_fail_both_authorization_and_the_check_command(here: LocalSite) -> None:
     sender = Sender(key=load_identity_signer(here.person))
     granted(here, sender.did)
-    assert check(here, sender.did)["Allowed"] and lets_in(here, sender)
+    assert check_capability(here, sender.did)["Allowed"] and is_admitted(here, sender)
     set_user_active(here.person.user, active=False)
-    assert not lets_in(here, sender)
-    assert "is disabled" in check(here, sender.did)["Why"]
+    assert not is_admitted(here, sender)
+    assert "is disabled" in check_capability(here, sender.did)["Why"]
 
 
 def test_revoking_an_api_token_lists_the_tokens_created_with_it(people) -> None:
@@ -192,7 +193,7 @@ def test_revoking_an_api_token_lists_the_tokens_created_with_it(people) -> None:
     assert post(third["Token"], "/dms/token/list").status_code == 401
 
 
-def test_only_a_root_sees_remaining_tokens_of_other_users(here: House) -> None:
+def test_only_a_root_sees_remaining_tokens_of_other_users(here: LocalSite) -> None:
     friend = Sender().did
     granted(here, here.person.did, "/test", "/dms/cap/revoke")
     granted(here, friend)
@@ -204,10 +205,10 @@ def test_only_a_root_sees_remaining_tokens_of_other_users(here: House) -> None:
     assert len(call(here, "/dms/cap/revoke", Key=key)["Ways"]) == 1
 
 
-def test_storage_of_presented_tokens_is_bounded(here: House) -> None:
+def test_storage_of_presented_tokens_is_bounded(here: LocalSite) -> None:
     stranger, (site, _) = Sender(), joined(here)
-    assert not lets_in(here, stranger, given(ORG, stranger.did))
+    assert not is_admitted(here, stranger, given(ORG, stranger.did))
     assert not ShownToken.objects.exists()
     for _ in range(NUMBERS.shown_tokens_max // 8 + 1):
-        assert lets_in(here, site, *(given(ORG, site.did) for _ in range(8)))
+        assert is_admitted(here, site, *(given(ORG, site.did) for _ in range(8)))
     assert ShownToken.objects.count() == NUMBERS.shown_tokens_max

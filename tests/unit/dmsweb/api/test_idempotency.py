@@ -17,21 +17,23 @@ from deployments.submission import services
 from node import retention
 from node.actors.idempotency import RECOVERIES, KeyedInvocation
 from node.models import IdempotentRequest
-from tests.integration.fight import in_threads
+from tests.integration.fight import run_in_threads
 from tests.support.services import wait_for
 from tests.unit.deployments import world
-from tests.unit.dmsweb.api.test_rest_verbs import TASK, Api
+from tests.unit.dmsweb.api.test_rest_verbs import TASK, ApiClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 NEW, NEW_TOKEN = "/dms/node/deployment/new", "/dms/token/new"
 STOP, DELETE = "/dms/node/deployment/shutdown", "/dms/node/deployment/delete"
 CANCEL_ARRAY, DELETE_ARRAY = "/dms/node/deployment/array/cancel", "/dms/node/deployment/array/delete"
-CONTAINER = world.allocation(executor="docker", execution={"type": "docker", "image": "dms.local/base:1"})
+CONTAINER = world.make_allocation(
+    executor="docker", execution={"type": "docker", "image": "dms.local/base:1"}
+)
 SUBMISSIONS = {
     NEW: (Deployment, {"Ensemble": TASK}),
     "/dms/node/deployment/run": (
         Deployment,
-        {"Ensemble": world.ensemble({"web": CONTAINER}), "Service": "web"},
+        {"Ensemble": world.make_ensemble({"web": CONTAINER}), "Service": "web"},
     ),
     "/dms/node/deployment/array/new": (Array, {"Ensemble": TASK, "Indices": "1-3"}),
     "/dms/node/deployment/schedule/run": (ScheduleRun, {"ID": "nightly"}),
@@ -76,21 +78,21 @@ def crash_at(owner, name, request):
 
 @pytest.mark.parametrize(("path", "status"), [(NEW, 200), ("/deployments/", 201)])
 def test_repeat_gets_the_first_response_and_another_body_is_refused(people, path, status):
-    first, repeat = (post(Api(people.bob), path, key, ensemble=TASK) for key in ("key", '"key"'))
+    first, repeat = (post(ApiClient(people.bob), path, key, ensemble=TASK) for key in ("key", '"key"'))
     assert (repeat.status_code, repeat.json()) == (status, first.json())
     assert AuditEntry.objects.filter(path=NEW).count() == 1
-    assert read_problem(post(Api(people.bob), path, ensemble=TASK, name="b")) == (
+    assert read_problem(post(ApiClient(people.bob), path, ensemble=TASK, name="b")) == (
         422,
         "idempotency_key_reused",
     )
-    assert post(Api(people.bob, capabilities=[NEW]), path, ensemble=TASK).status_code == 422
+    assert post(ApiClient(people.bob, capabilities=[NEW]), path, ensemble=TASK).status_code == 422
     assert Deployment.objects.count() == 1
-    assert post(Api(people.alice), path, ensemble=TASK).status_code == status
+    assert post(ApiClient(people.alice), path, ensemble=TASK).status_code == status
     assert Deployment.objects.count() == 2
 
 
 def test_refusal_leaves_the_key_unused(people):
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     assert post(bob, NEW, Ensemble={"allocations": 1}).status_code == 422
     assert post(bob, NEW, Ensemble=TASK).status_code == 200
     for malformed in ("", '"', "k" * 256, "ä"):
@@ -99,7 +101,7 @@ def test_refusal_leaves_the_key_unused(people):
 
 @pytest.mark.parametrize("path", sorted(set(RECOVERIES) - {STOP, DELETE, DELETE_ARRAY}))
 def test_repeat_finds_the_work_of_a_crashed_request(people, path):
-    alice, (model, body) = Api(people.alice), SUBMISSIONS[path]
+    alice, (model, body) = ApiClient(people.alice), SUBMISSIONS[path]
     alice("post", "dms/node/deployment/schedule/set", Ensemble=TASK, When="@daily", Name="nightly")
     request = partial(post, alice, path, **body)
     crash_at(KeyedInvocation, "_seal_response", request)
@@ -110,7 +112,7 @@ def test_repeat_finds_the_work_of_a_crashed_request(people, path):
 
 
 def test_repeat_creates_the_work_whose_transaction_crashed(people):
-    request = partial(post, Api(people.bob), NEW, Ensemble=TASK)
+    request = partial(post, ApiClient(people.bob), NEW, Ensemble=TASK)
     crash_at(services, "broadcast_deployment_change", request)
     assert not Deployment.objects.exists()
     assert request().json()["EnsembleID"] == Deployment.objects.get().pk
@@ -120,7 +122,7 @@ def test_repeat_creates_the_work_whose_transaction_crashed(people):
     "crash_point", [(behaviors, "set_grace_period"), (KeyedInvocation, "_seal_response")]
 )
 def test_repeat_finishes_a_crashed_stop(people, crash_point):
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     request = partial(post, bob, STOP, "stop", ID=post(bob, NEW, Ensemble=TASK).json()["EnsembleID"])
     crash_at(*crash_point, request)
     assert request().json()["OK"]
@@ -128,7 +130,7 @@ def test_repeat_finishes_a_crashed_stop(people, crash_point):
 
 
 def test_repeat_of_a_crashed_delete_spares_another_deployment_of_that_name(people):
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     for key in ("older", "newer"):
         post(bob, NEW, key, Ensemble=TASK, Name="train")
         Deployment.objects.update(status=FAILED)
@@ -139,7 +141,7 @@ def test_repeat_of_a_crashed_delete_spares_another_deployment_of_that_name(peopl
 
 
 def test_repeats_finish_a_crashed_cancel_and_delete_of_an_array(people):
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     post(bob, "/dms/node/deployment/array/new", Ensemble=TASK, Indices="1-3", Name="sweep")
     cancel = partial(post, bob, CANCEL_ARRAY, "cancel", ID="sweep")
     crash_at(array_behaviors, "cancel_array", cancel)
@@ -152,7 +154,7 @@ def test_repeats_finish_a_crashed_cancel_and_delete_of_an_array(people):
 
 
 def test_other_change_is_not_run_again_after_a_crash(people):
-    request = partial(post, Api(people.bob), NEW_TOKEN, Name="ci")
+    request = partial(post, ApiClient(people.bob), NEW_TOKEN, Name="ci")
     crash_at(KeyedInvocation, "_seal_response", request)
     assert read_problem(request()) == (409, "outcome_unknown")
 
@@ -161,7 +163,7 @@ def test_other_change_is_not_run_again_after_a_crash(people):
 def test_slow_request_loses_to_the_repeat_that_took_over(people, monkeypatch, quota):
     if quota:
         set_quota(ensure_user_identity(people.bob), {"deployments": quota})
-    request = partial(post, Api(people.bob), NEW, Ensemble=TASK)
+    request = partial(post, ApiClient(people.bob), NEW, Ensemble=TASK)
 
     def submit_late(**options):
         monkeypatch.setattr(behaviors, "submit_deployment", services.submit_deployment)
@@ -176,13 +178,13 @@ def test_slow_request_loses_to_the_repeat_that_took_over(people, monkeypatch, qu
 
 @pytest.mark.parametrize("path", [NEW_TOKEN, "/tokens/"])
 def test_stored_secret_is_encrypted_and_kept_from_weaker_tokens(people, path):
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     first = post(bob, path, name="ci").json()
     assert post(bob, path, name="ci").json() == first
     secret = first.get("Token") or first["token"]
     assert secret.encode() not in bytes(IdempotentRequest.objects.get().sealed_response)
-    assert post(Api(people.bob, capabilities=[NEW_TOKEN]), path, name="ci").status_code == 422
-    assert post(Api(people.bob, capabilities=[NEW]), path, name="ci").status_code == 403
+    assert post(ApiClient(people.bob, capabilities=[NEW_TOKEN]), path, name="ci").status_code == 422
+    assert post(ApiClient(people.bob, capabilities=[NEW]), path, name="ci").status_code == 403
 
 
 def test_retention_frees_a_key_after_a_day(people):
@@ -190,7 +192,7 @@ def test_retention_frees_a_key_after_a_day(people):
         for rule in retention.RULES:
             if rule.model == "node.IdempotentRequest":
                 rule.sweep(timezone.now() + timedelta(hours=hours))
-        post(Api(people.bob), NEW, Ensemble=TASK)
+        post(ApiClient(people.bob), NEW, Ensemble=TASK)
         assert Deployment.objects.count() == deployments
 
 
@@ -199,7 +201,7 @@ def test_parallel_repeats_create_one_deployment(people):
     def submit(api, key):
         return wait_for(lambda: post(api, NEW, key, Ensemble=TASK).json().get("EnsembleID"), timeout_s=60)
 
-    programs = [Api(people.bob) for _ in range(6)]
+    programs = [ApiClient(people.bob) for _ in range(6)]
     for key in "abc":
-        assert len(set(in_threads([partial(submit, api, key) for api in programs]))) == 1
+        assert len(set(run_in_threads([partial(submit, api, key) for api in programs]))) == 1
     assert Deployment.objects.count() == 3

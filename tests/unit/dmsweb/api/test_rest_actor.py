@@ -11,14 +11,14 @@ from django.test import Client
 
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.rules.envelope import Envelope
-from tests.unit.node.doorway import NS, Sender, content, house
+from tests.unit.node.doorway import NS, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
@@ -53,13 +53,13 @@ def test_send_delivers_an_authorized_envelope_and_refuses_others(here, client):
 def test_invoke_answers_with_the_signed_reply(here, client):
     answer = post(client, "invoke", Sender().trusted().message(here.handle, "/test/echo", {"Text": "x"}))
     assert answer.status_code == 200
-    assert content(Envelope.parse(answer.content)) == {"Text": "x"}
+    assert parse_reply(Envelope.parse(answer.content)) == {"Text": "x"}
 
 
 def test_envelope_sender_is_authorized_instead_of_the_bearer_token(here, client):
     answer = post(client, "invoke", Sender().message(here.handle, "/test/echo", {"Text": "x"}))
     assert answer.status_code == 200
-    document = content(Envelope.parse(answer.content))
+    document = parse_reply(Envelope.parse(answer.content))
     assert document["type"] == "urn:dms:problem:not_authorized"
 
 
@@ -102,7 +102,7 @@ def test_broadcasts_gather_replies(here, client):
     answer = post(client, "broadcast", envelope)
     assert answer.status_code == 200
     (reply,) = answer.json()
-    assert content(Envelope.from_document(reply)) == {"Text": "x"}
+    assert parse_reply(Envelope.from_document(reply)) == {"Text": "x"}
     answer = post(client, "broadcast", sender.message(here.handle, "/test/echo"))
     assert answer.status_code == 400
     assert answer.json()["error"] == "message is not a broadcast message"

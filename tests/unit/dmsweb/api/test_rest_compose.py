@@ -12,7 +12,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
-from tests.unit.dmsweb.api.test_rest_verbs import TASK, Api
+from tests.unit.dmsweb.api.test_rest_verbs import TASK, ApiClient
 from tests.unit.dmsweb.api.test_rest_work import JOB, create_lent_node
 from tests.unit.dmsweb.conftest import People
 from tests.unit.workers.storage.test_tar_upload import read_files
@@ -41,7 +41,7 @@ def test_compose_file_can_refer_to_files_of_its_upload(people: People, tmp_path:
         "volumes": ["./conf:/conf:ro", "./current/a:/a:ro"],
     }
     request = {"ensemble": {"services": {"web": service}}, "upload": upload}
-    created = Api(people.bob)("post", "deployments/", **request)
+    created = ApiClient(people.bob)("post", "deployments/", **request)
     assert created.status_code == 201, created.json()
     workload = load_version_ensemble(Deployment.objects.get().version_id).allocations["web"].workload
     store = get_upload_store(people.identity("bob"))
@@ -52,8 +52,10 @@ def test_compose_file_can_refer_to_files_of_its_upload(people: People, tmp_path:
     }
     assert set(read_files(store, workload.build.context)) == {"Dockerfile", ".dockerignore"}
     store.verify(upload)
-    assert Api(people.charlie)("post", "deployments/", **request).json()["title"] == "files missing"
-    assert "bundle" in Api(people.bob)("post", "deployments/", ensemble=TASK, upload=upload).json()["hint"]
+    assert ApiClient(people.charlie)("post", "deployments/", **request).json()["title"] == "files missing"
+    assert (
+        "bundle" in ApiClient(people.bob)("post", "deployments/", ensemble=TASK, upload=upload).json()["hint"]
+    )
 
 
 @pytest.mark.parametrize("with_upload", [False, True])
@@ -65,7 +67,7 @@ def test_compose_file_cannot_read_files_of_the_server(
     (tmp_path / "other.yaml").write_text("services: {other: {image: leaked}}")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PRIVATE", "leaked")
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     for folder in (".", tmp_path, "../" * 20 + str(tmp_path)):
         for service, top in (
             ({"command": "echo $PRIVATE", "environment": ["PRIVATE"]}, {}),
@@ -80,7 +82,7 @@ def test_compose_file_cannot_read_files_of_the_server(
 
 
 def test_errors_and_differences_name_the_lines_of_the_compose_file(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     invalid = bob("post", "deployments/", ensemble="services:\n  web: 5")
     assert invalid.json()["detail"].startswith("the compose file is invalid: line 2: services.web")
     differing = "services:\n  web:\n    image: base\n    restart: maybe"
@@ -92,7 +94,7 @@ def test_errors_and_differences_name_the_lines_of_the_compose_file(people: Peopl
 @pytest.mark.parametrize("name", ["", "My Shop", "Bücher", "商店"])
 def test_resubmitting_the_same_compose_file_changes_nothing(people: People, name: str) -> None:
     bob, compose = (
-        Api(people.bob),
+        ApiClient(people.bob),
         "services: {db: {image: base, volumes: ['data:/data']}}\nvolumes: {data: }",
     )
     key = bob("post", "deployments/", ensemble=compose, name=name).json()["id"]
@@ -103,7 +105,7 @@ def test_resubmitting_the_same_compose_file_changes_nothing(people: People, name
 def test_results_have_retry_after_only_while_waiting_helps(
     people: People, caplog: pytest.LogCaptureFixture
 ) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
 
     def ask(path: str = "deployments/train/results/") -> tuple[int, str | None]:
         answer = bob("get", path)
@@ -126,7 +128,7 @@ def test_results_have_retry_after_only_while_waiting_helps(
 
 
 def test_a_deployment_called_results_keeps_its_address(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     key = bob("post", "deployments/", ensemble=TASK, name="results").json()["id"]
     assert bob("get", "deployments/bob/results/").json()["id"] == key
     assert bob("patch", "deployments/bob/results/", team="").json()["id"] == key
@@ -140,7 +142,7 @@ def test_a_repeated_compose_file_creates_its_work_once(
     people: People, tmp_path: Path, path: str, fields: dict[str, str]
 ) -> None:
     bob, body = (
-        Api(people.bob),
+        ApiClient(people.bob),
         {"ensemble": JOB, "upload": upload_folder(people, tmp_path, {"a": ""}), **fields},
     )
     first, second = (

@@ -22,10 +22,10 @@ from django.test import Client
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi import checks
 
-from tests.support.examples import is_soak, search_length, search_seed, tries_all
+from tests.support.examples import get_search_length, get_search_seed, is_full_run, is_soak
 from tests.support.require import ROOT
-from tests.unit.dmsweb.generated import Rows, content_of, rows_of_every_kind, sealed
-from tests.unit.dmsweb.test_access_matrix import undone
+from tests.unit.dmsweb.generated import Rows, block_outside_access, create_rows_of_every_kind, read_body
+from tests.unit.dmsweb.test_access_matrix import roll_back_changes
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))
@@ -35,7 +35,7 @@ CHECKS = [
     checks.response_headers_conformance,
     checks.response_schema_conformance,
 ]
-SEED = int(os.environ.get("DMS_API_SEED", search_seed()))
+SEED = int(os.environ.get("DMS_API_SEED", get_search_seed()))
 SLICES = 24 if is_soak() else 6
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
@@ -73,9 +73,9 @@ class Judge:
         address = f"{path}?{urlencode(query or {}, doseq=True, errors='surrogatepass')}"
         data = json.dumps(body, default=str) if isinstance(body, dict | list | str | int | float) else ""
         self.log.clear()
-        with undone():
+        with roll_back_changes():
             answer = self.client.generic(operation.method.upper(), address, data, "application/json")
-            content = content_of(answer)
+            content = read_body(answer)
         self.statuses[operation.label, answer.status_code] += 1
         sent = requests.Request(operation.method, "http://testserver/").prepare()
         headers = {name.lower(): [value] for name, value in answer.items()}
@@ -140,8 +140,8 @@ def some_operations(request: pytest.FixtureRequest) -> list[Any]:
 
 @pytest.fixture
 def judge(people: Any, tmp_path: Any, caplog: pytest.LogCaptureFixture) -> Iterator[Judge]:
-    with sealed(tmp_path):
-        yield Judge(rows_of_every_kind(people), caplog)
+    with block_outside_access(tmp_path):
+        yield Judge(create_rows_of_every_kind(people), caplog)
 
 
 def resolved(schema: dict[str, Any]) -> dict[str, Any]:
@@ -224,7 +224,7 @@ def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: li
         asked += [(operation, {name: edge}, {}, base) for name in keys for edge in EDGES["string"]]
         asked += [(operation, keys, one, base) for one in at_the_edges(query, {})]
         asked += [(operation, keys, {}, one) for one in at_the_edges(body, base)]
-    for one in random.Random(SEED).sample(asked, search_length(len(asked))):
+    for one in random.Random(SEED).sample(asked, get_search_length(len(asked))):
         judge.send(*one)
     assert judge.told() == "", judge.told()
 
@@ -235,7 +235,7 @@ def test_generated_requests_cause_no_server_error(
     judge: Judge, some_operations: list[Any], mode: GenerationMode
 ) -> None:
     # A short search takes fewer operations, not fewer examples: the first examples are the trivial ones.
-    chosen = random.Random(f"{SEED} {mode}").sample(some_operations, search_length(len(some_operations)))
+    chosen = random.Random(f"{SEED} {mode}").sample(some_operations, get_search_length(len(some_operations)))
     for operation in chosen:
         _generate(judge, operation, mode)
     assert judge.told() == "", judge.told()
@@ -246,7 +246,7 @@ def test_generated_requests_cause_no_server_error(
 def _generate(judge: Judge, operation: Any, mode: GenerationMode) -> None:
     @hypothesis.seed(SEED)
     @hypothesis.settings(
-        max_examples=30 if tries_all() else 2,
+        max_examples=30 if is_full_run() else 2,
         database=None,
         phases=[hypothesis.Phase.generate],
         suppress_health_check=list(hypothesis.HealthCheck),

@@ -13,9 +13,9 @@ from deployments.models import Deployment
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.middleware import POLICY
-from tests.support.random_words import without_random_words
+from tests.support.random_words import strip_random_words
 from tests.unit.dmsweb.conftest import People
-from tests.unit.dmsweb.generated import content_of, rows_of_every_kind, sealed
+from tests.unit.dmsweb.generated import block_outside_access, create_rows_of_every_kind, read_body
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 BROWSER = {"accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -30,15 +30,15 @@ def test_every_page_linked_from_the_api_root_opens_with_the_security_policy(
     people: People, tmp_path: Any
 ) -> None:
     alice, seen, waiting = people.client("alice"), set(), {"/api/v1/"}
-    with sealed(tmp_path):
-        keys = rows_of_every_kind(people).keys
+    with block_outside_access(tmp_path):
+        keys = create_rows_of_every_kind(people).keys
         while waiting:
             page = alice.get(address := waiting.pop(), headers=BROWSER)
             seen.add(address)
             # The rows have no stored results, so their downloads are refused.
             is_download = re.search(r"/results/(copy/(content/)?|earlier/)?$", address)
             assert page.status_code == 200 or is_download, address
-            if content_of(page) and page["Content-Type"].startswith("text/html"):
+            if read_body(page) and page["Content-Type"].startswith("text/html"):
                 assert page["Content-Security-Policy"] == POLICY
                 assert not re.search(r"<script(?![^>]* src=)|<style| style=| on\w+=", page.text), address
                 waiting |= links(page) - seen if address != "/api/v1/behaviors/" else set()
@@ -88,7 +88,7 @@ def test_filter_forms_and_errors_do_not_reveal_rows_of_other_users(people: Peopl
     for address in charlie.get("/api/v1/").json().values():
         for query in ("", "?deployment=x&allocation=x&request=x&request__deployment=x"):
             page = charlie.get(address + query, headers=BROWSER).text
-            assert hidden[:8] not in page and "bob" not in without_random_words(page), address + query
+            assert hidden[:8] not in page and "bob" not in strip_random_words(page), address + query
     known, unknown = (charlie.get("/api/v1/events/", {"deployment": key}) for key in (hidden, "x"))
     assert known.json() == unknown.json() == {"items": [], "total": 0, "next": None}
 
@@ -96,7 +96,7 @@ def test_filter_forms_and_errors_do_not_reveal_rows_of_other_users(people: Peopl
 def test_without_random_words_helper_strips_the_csrf_token(people: People) -> None:
     page = people.client("charlie").get("/api/v1/behaviors/", headers=BROWSER)
     token = str(page.context["csrf_token"])
-    assert token in page.text and token not in without_random_words(page.text)
+    assert token in page.text and token not in strip_random_words(page.text)
 
 
 def test_page_shows_only_forms_that_the_user_has_capabilities_for(people: People) -> None:

@@ -21,8 +21,8 @@ from deployments.services.timeline import record_timeline_event
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample
-from tests.support.rows import deployment_row, instance_row
-from tests.unit.node.doorway import house
+from tests.support.rows import create_deployment_row, create_instance_row
+from tests.unit.node.doorway import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 LISTS = (
@@ -46,7 +46,7 @@ def bearer(user, **limits):
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
@@ -63,7 +63,7 @@ def people(here):
 
 def fill(here, owner, letter, count, begin=0):
     for number in range(begin, begin + count):
-        deployment = deployment_row(
+        deployment = create_deployment_row(
             id=f"{letter}{number:063d}",
             owner=owner,
             orchestrator=here.node,
@@ -73,7 +73,7 @@ def fill(here, owner, letter, count, begin=0):
             deadline_at=NOW,
             created_at=NOW + timedelta(seconds=number),
         )
-        allocation = instance_row(deployment, here.node, "n1.web", type="task")
+        allocation = create_instance_row(deployment, here.node, "n1.web", type="task")
         DeploymentEvent.objects.create(
             deployment=deployment, allocation=allocation, kind="status", text="went on"
         )
@@ -284,7 +284,7 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
 
     source = Lines()
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
-    stack = house()
+    stack = create_local_site()
     made = await sync_to_async(stack.__enter__)()
     try:
         await sync_to_async(fill)(made, made.root, "r", 1)

@@ -20,10 +20,10 @@ from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
-TASK = world.ensemble({"hello": world.allocation()})
+TASK = world.make_ensemble({"hello": world.make_allocation()})
 
 
-class Api:
+class ApiClient:
     """A program with a person's API token."""
 
     def __init__(self, user: Any, **limits: Any) -> None:
@@ -41,7 +41,7 @@ def last_entry() -> tuple[str, str, str, dict[str, Any]]:
 
 
 def test_a_deployment_is_created_stopped_started_and_deleted(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     made = bob("post", "deployments/", ensemble=TASK, name="report", deadline_s=90)
     key = Deployment.objects.get().pk
     assert (made.status_code, made["Location"]) == (201, f"http://testserver/api/v1/deployments/{key}/")
@@ -70,17 +70,17 @@ def test_an_allocation_is_restarted_by_either_address(people: People, path: str)
     deployment_advance(people.deploy().pk)
     Deployment.objects.update(status="Running", running_at=timezone.now())
     Allocation.objects.update(status="running")
-    assert Api(people.bob)("post", path.format(Allocation.objects.get().pk)).status_code == 200
+    assert ApiClient(people.bob)("post", path.format(Allocation.objects.get().pk)).status_code == 200
     assert Allocation.objects.get().restart_why == "asked for by bob"
 
 
 @pytest.mark.parametrize("name", ["stop", "start", "restart"])
 def test_a_deployment_called_like_an_action_keeps_its_address(people: People, name: str) -> None:
-    bob, key = Api(people.bob), people.deploy(name="bob").pk
+    bob, key = ApiClient(people.bob), people.deploy(name="bob").pk
     Deployment.objects.update(name=name)
     assert bob("get", f"deployments/bob/{name}/").json()["id"] == key
     assert bob("get", f"deployments/{key}/{name}/").status_code == 405
-    assert Api(people.charlie)("get", f"deployments/bob/{name}/").status_code == 405
+    assert ApiClient(people.charlie)("get", f"deployments/bob/{name}/").status_code == 405
     assert bob("post", f"deployments/bob/{name}/stop/").status_code == 200
     deployment_advance(key)
     assert bob("delete", f"deployments/bob/{name}/").status_code == 204
@@ -88,7 +88,7 @@ def test_a_deployment_called_like_an_action_keeps_its_address(people: People, na
 
 def test_body_cannot_override_the_id_in_the_url(people: People) -> None:
     one, other = people.deploy(), people.deploy()
-    answer = Api(people.bob)("post", f"deployments/{one.pk}/start/", id=other.pk)
+    answer = ApiClient(people.bob)("post", f"deployments/{one.pk}/start/", id=other.pk)
     (error,) = answer.json()["errors"]
     assert (error["path"], error["hint"]) == (
         "id",
@@ -98,14 +98,14 @@ def test_body_cannot_override_the_id_in_the_url(people: People) -> None:
 
 
 def test_a_missing_capability_is_refused_and_recorded_before_the_row_is_looked_up(people: People) -> None:
-    viewer = Api(create_user("vera", role="viewer"))
+    viewer = ApiClient(create_user("vera", role="viewer"))
     answer = viewer("delete", "volumes/99/")
     assert answer.json() == viewer("post", "dms/node/volume/delete", Name="x").json()
     assert AuditEntry.objects.filter(path="/dms/node/volume/delete", outcome="refused").count() == 2
 
 
 def test_write_only_token_gets_an_empty_response_body(people: People) -> None:
-    ci = Api(people.bob, capabilities=["/dms/node/deployment/new"])
+    ci = ApiClient(people.bob, capabilities=["/dms/node/deployment/new"])
     made = ci("post", "deployments/", ensemble=TASK)
     key = Deployment.objects.get().pk
     assert (made.status_code, made.content) == (204, b"") and key in made["Location"]
@@ -114,7 +114,7 @@ def test_write_only_token_gets_an_empty_response_body(people: People) -> None:
 
 def test_a_token_for_one_deployment_reaches_no_other(people: People) -> None:
     one, other = people.deploy(), people.deploy()
-    bound = Api(people.bob, deployment=one.pk)
+    bound = ApiClient(people.bob, deployment=one.pk)
     assert bound("post", f"deployments/{other.pk}/stop/").status_code == 404
     assert bound("post", "deployments/", ensemble=TASK).status_code == 403
     assert bound("post", f"deployments/{one.pk}/stop/").status_code == 200
@@ -132,7 +132,7 @@ def test_a_session_needs_the_csrf_token_for_every_verb(people: People) -> None:
 
 
 def test_a_secret_is_stored_replaced_and_deleted_and_never_shown(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     answers = [bob("post", "secrets/", name="KEY", secret="hunter2") for _ in range(2)]
     address = f"secrets/{answers[0].json()['id']}/"
     answers += [bob("put", address, secret="hunter2"), bob("post", "secrets/", name="KEY", value="hunter2")]
@@ -145,9 +145,9 @@ def test_a_secret_is_stored_replaced_and_deleted_and_never_shown(people: People)
 def test_writing_a_secret_of_another_user_does_not_affect_the_admin_secret_of_that_name(
     people: People,
 ) -> None:
-    alice = Api(people.alice)
+    alice = ApiClient(people.alice)
     alice("post", "secrets/", name="KEY", secret="hers")
-    key = Api(people.bob)("post", "secrets/", name="KEY", secret="his").json()["id"]
+    key = ApiClient(people.bob)("post", "secrets/", name="KEY", secret="his").json()["id"]
     assert alice("delete", f"secrets/{key}/").status_code == 403
     assert alice("put", f"secrets/{key}/", secret="x").status_code == 403
     people.client("alice").post(f"/secrets/{key}/delete/")
@@ -166,13 +166,13 @@ def test_a_volume_is_deleted_by_its_id_among_several_of_its_name(people: People)
         )
         for who in ("alice", "bob")
     )
-    assert Api(people.charlie)("delete", f"volumes/{other.pk}/").status_code == 404
-    assert Api(people.alice)("delete", f"volumes/{other.pk}/").status_code == 204
+    assert ApiClient(people.charlie)("delete", f"volumes/{other.pk}/").status_code == 404
+    assert ApiClient(people.alice)("delete", f"volumes/{other.pk}/").status_code == 204
     assert list(Volume.objects.filter(delete_wanted=False)) == [own]
 
 
 def test_a_node_is_renamed_and_drained(people: People) -> None:
-    alice, address = Api(people.alice), f"nodes/{people.node.pk}/"
+    alice, address = ApiClient(people.alice), f"nodes/{people.node.pk}/"
     assert alice("patch", f"nodes/{people.node.name}/", name="attic").json()["name"] == "attic"
     assert alice("post", f"{address}drain/", reason="new disk").json()["drain_reason"] == "new disk"
     assert alice("post", f"{address}drain/", drain=False).json()["draining_at"] is None
@@ -180,7 +180,7 @@ def test_a_node_is_renamed_and_drained(people: People) -> None:
 
 
 def test_user_is_created_and_each_patched_field_invokes_its_behavior(people: People) -> None:
-    alice = Api(people.alice)
+    alice = ApiClient(people.alice)
     made = alice("post", "people/", name="dora.d", role="viewer")
     assert (made.status_code, made["Location"]) == (201, "http://testserver/api/v1/people/dora.d/")
     changed = alice("patch", "people/dora.d/", role="operator", active=False).json()
@@ -192,7 +192,7 @@ def test_user_is_created_and_each_patched_field_invokes_its_behavior(people: Peo
 
 
 def test_a_patch_sets_the_team_of_a_deployment_and_null_removes_it(people: People) -> None:
-    alice, address = Api(people.alice), f"deployments/{people.deploy('alice').pk}/"
+    alice, address = ApiClient(people.alice), f"deployments/{people.deploy('alice').pk}/"
     alice("post", "dms/organisation/new", Name="lab")
     alice("post", "dms/team/new", Name="lab/team")
     alice("post", "dms/team/member", Team="lab/team", User="alice", Role="deployer")
@@ -201,13 +201,13 @@ def test_a_patch_sets_the_team_of_a_deployment_and_null_removes_it(people: Peopl
 
 
 def test_empty_patch_invokes_no_behavior(people: People) -> None:
-    address, bob = f"deployments/{people.deploy().pk}/", Api(people.bob)
+    address, bob = f"deployments/{people.deploy().pk}/", ApiClient(people.bob)
     before = AuditEntry.objects.count()
     assert (bob("patch", address).json()["result"], AuditEntry.objects.count()) == ({}, before)
 
 
 def test_options_describes_what_the_caller_may_send_and_head_is_a_get(people: People) -> None:
-    bob, viewer = Api(people.bob), Api(create_user("vera", role="viewer"))
+    bob, viewer = ApiClient(people.bob), ApiClient(create_user("vera", role="viewer"))
     assert bob("options", "deployments/").json()["actions"]["POST"]["required"] == ["ensemble"]
     assert "actions" not in viewer("options", "deployments/").json()
     assert set(bob("options", "deployments/x/").json()["actions"]) == {"PUT", "PATCH", "DELETE"}

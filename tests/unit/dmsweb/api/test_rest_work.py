@@ -15,8 +15,8 @@ from deployments.models import Dataset, DatasetVersion, Part
 from deployments.operations.array.feeder import advance_array
 from node.models import Node
 from node.volume.services import record_volume_mount
-from tests.support.rows import instance_row
-from tests.unit.dmsweb.api.test_rest_verbs import Api
+from tests.support.rows import create_instance_row
+from tests.unit.dmsweb.api.test_rest_verbs import ApiClient
 from tests.unit.dmsweb.conftest import People
 from tests.unit.node.doorway import Sender
 
@@ -33,12 +33,12 @@ def create_lent_node() -> Node:
 
 def deploy_on_lost_site(people: People) -> None:
     deployment, node = people.deploy(status="Running"), create_lent_node()
-    instance_row(deployment, node, status="running")
+    create_instance_row(deployment, node, status="running")
     Part.objects.create(deployment=deployment, site=node.site, epoch=1, lost_at=timezone.now())
 
 
 def test_state_field_matches_the_label_in_the_dashboard(people: People) -> None:
-    now, bob = timezone.now(), Api(people.bob)
+    now, bob = timezone.now(), ApiClient(people.bob)
     people.deploy()
     bob("post", "deployments/", ensemble=JOB, after=[{"name": "of-bob"}])
     people.deploy(queued_at=now, queue_until=now.replace(year=now.year + 4))
@@ -56,7 +56,7 @@ def test_state_field_matches_the_label_in_the_dashboard(people: People) -> None:
 
 
 def test_array_is_created_cancelled_and_retried(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     created = bob("post", "arrays/", ensemble=JOB, grid=["RATE=1,2"], name="sweep")
     assert (created.status_code, created.json()["state"], created.json()["waiting"]) == (201, "Waiting", 2)
     tasks = bob("get", "arrays/bob/sweep/tasks/?offset=1").json()
@@ -71,7 +71,10 @@ def test_array_is_created_cancelled_and_retried(people: People) -> None:
 
 
 def test_schedule_is_created_changed_and_deleted(people: People) -> None:
-    bob, request = Api(people.bob), {"ensemble": JOB, "when": "@daily", "name": "nightly", "replace": True}
+    bob, request = (
+        ApiClient(people.bob),
+        {"ensemble": JOB, "when": "@daily", "name": "nightly", "replace": True},
+    )
     assert bob("post", "schedules/", **request, dry_run=True).status_code == 400
     assert [bob("post", "schedules/", **request).status_code for _ in range(2)] == [201, 200]
     assert bob("patch", "schedules/nightly/", when="0 3 * * *").json()["when"] == "0 3 * * *"
@@ -82,7 +85,7 @@ def test_schedule_is_created_changed_and_deleted(people: People) -> None:
 
 
 def test_only_the_owner_changes_a_dataset(people: People) -> None:
-    bob, charlie = Api(people.bob), Api(people.charlie)
+    bob, charlie = ApiClient(people.bob), ApiClient(people.charlie)
     for name, api in (("charlie", charlie), ("bob", bob)):
         record_volume_mount(
             people.node,
@@ -106,7 +109,7 @@ def test_only_the_owner_changes_a_dataset(people: People) -> None:
 
 
 def test_machines_are_listed_filtered_and_named(people: People) -> None:
-    bob = Api(people.bob)
+    bob = ApiClient(people.bob)
     (machine,) = bob("get", "machines/?ordering=-gpus_free").json()["items"]
     assert (machine["id"], machine["state"]) == (people.node.peer_id, "Ready")
     assert bob("get", f"machines/{people.node.name}/").json() == machine
@@ -121,7 +124,7 @@ def test_machines_are_listed_filtered_and_named(people: People) -> None:
 
 
 def test_lists_are_private_and_take_a_constant_number_of_queries(people: People) -> None:
-    bob, charlie, counts = Api(people.bob), Api(people.charlie), []
+    bob, charlie, counts = ApiClient(people.bob), ApiClient(people.charlie), []
     for total in (1, 2, 3):
         name = f"work{total}"
         deploy_on_lost_site(people)

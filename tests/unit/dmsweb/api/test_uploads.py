@@ -27,7 +27,7 @@ from dmsweb.api.uploads import (
     UploadMiddleware,
     read_upload_chunks,
 )
-from tests.unit.node.doorway import house
+from tests.unit.node.doorway import create_local_site
 from tests.unit.workers.storage.test_tar_upload import pack_files
 
 PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]
@@ -90,7 +90,7 @@ async def answered(headers: dict[str, str], blocks: Iterable[bytes], path: str =
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 def test_upload_requires_the_capability_to_add_deployment_files() -> None:
-    with house() as here:
+    with create_local_site() as here:
         user, reads = here.root.user, ["/dms/node/deployment/logs"]
         allowed, other = (
             {"authorization": f"Bearer {create_api_token(user, 'test', capabilities=some)}"}
@@ -115,7 +115,7 @@ def test_an_archive_needs_the_rights_of_both_steps_of_an_upload() -> None:
         headers = headers | {"content-type": "application/x-tar", "content-length": str(len(content))}
         return asyncio.run(answered(headers, cut(content, 1_000), ARCHIVE_PATH))
 
-    with house() as here:
+    with create_local_site() as here:
         allowed, only_add, only_complete = (
             {"authorization": f"Bearer {create_api_token(here.root.user, 'test', capabilities=paths)}"}
             for paths in ([], [ADD], [COMPLETE])
@@ -141,7 +141,7 @@ def test_uploads_share_the_disk_quota_before_they_are_measured(path: str) -> Non
         data = encode_chunk_frames([content]) if path == PATH else pack_files(("data", content))
         return asyncio.run(answered(headers, cut(data, 65_536), path))
 
-    with house() as here:
+    with create_local_site() as here:
         headers = {"authorization": f"Bearer {create_api_token(here.root.user, 'test')}"}
         set_quota(here.root, {"disk_bytes": get_upload_store(here.root).size + 1_000_000})
         assert {upload(1)[0], upload(2)[0]} <= {200, 201}

@@ -38,13 +38,13 @@ def ask(who, path, **payload):
 
 def mounting(source="/srv/media", **volume):
     volumes = [{"type": "local", "src": source, "mountpoint": "/data", **volume}]
-    return world.ensemble({"one": world.allocation(volumes=volumes)})
+    return world.make_ensemble({"one": world.make_allocation(volumes=volumes)})
 
 
 def lacks(people, name, tree):
     """Return the reason why the person's ensemble is refused at once, empty when it is not."""
     try:
-        world.submit(people.node, people.identity(name), tree)
+        world.submit_ensemble(people.node, people.identity(name), tree)
     except Refusal as refusal:
         assert refusal.code == "confinement"
         return refusal.reasons[0].hint
@@ -100,7 +100,7 @@ def test_other_sites_get_only_the_allowances_for_everybody(people):
 def test_withdrawn_allowance_is_refused_at_the_next_start(people):
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, GIVE, Allowance="host_paths", Path="/srv", For=["bob"])
-    deployment = world.submit(people.node, bob, mounting("/srv"))
+    deployment = world.submit_ensemble(people.node, bob, mounting("/srv"))
     deployment_advance(deployment.pk)
     row = Allocation.objects.get(deployment=deployment)
     assert [str(mount.source) for mount in build_work_order(row).mounts] == ["/srv"]

@@ -10,15 +10,15 @@ import pytest
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import lists, plan, show
 from dmsweb.cli.deployment.show import format_bid_fields, format_reason_sentence
-from tests.unit.dmsweb.elsewhere import Spread
+from tests.unit.dmsweb.elsewhere import SpreadDeployment
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def spread(people: Any, monkeypatch: pytest.MonkeyPatch) -> Spread:
+def spread(people: Any, monkeypatch: pytest.MonkeyPatch) -> SpreadDeployment:
     """A deployment over two sites, and a command line that reads from this process as bob."""
-    made = Spread(people)
+    made = SpreadDeployment(people)
     client = people.client("bob")
 
     def get(session: Session, path: str, **params: Any) -> Any:
@@ -30,7 +30,9 @@ def spread(people: Any, monkeypatch: pytest.MonkeyPatch) -> Spread:
     return made
 
 
-def test_get_bids_shows_sites_costs_and_reasons_of_one_deployment(spread: Spread, capsys: Any) -> None:
+def test_get_bids_shows_sites_costs_and_reasons_of_one_deployment(
+    spread: SpreadDeployment, capsys: Any
+) -> None:
     lists.get.main(["bids", "wide"], standalone_mode=False)
     text = capsys.readouterr().out
     for words in (
@@ -51,20 +53,22 @@ def test_get_bids_shows_sites_costs_and_reasons_of_one_deployment(spread: Spread
         lists.get.main(["nodes", "wide"], standalone_mode=False)
 
 
-def test_allocation_list_shows_node_and_site(spread: Spread, capsys: Any) -> None:
+def test_allocation_list_shows_node_and_site(spread: SpreadDeployment, capsys: Any) -> None:
     lists.get.main(["allocations", "wide"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("db"))
     assert "rack-7" in line and "lab" in line
 
 
-def test_deployment_list_shows_owner_and_resources(spread: Spread, people: Any, capsys: Any) -> None:
+def test_deployment_list_shows_owner_and_resources(
+    spread: SpreadDeployment, people: Any, capsys: Any
+) -> None:
     people.deploy()
     lists.get.main(["deployments"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if "of-bob" in line)
     assert re.search(r" bob +0\.5 +256 MiB", line)
 
 
-def test_show_includes_the_parts_that_run_on_other_sites(spread: Spread, capsys: Any) -> None:
+def test_show_includes_the_parts_that_run_on_other_sites(spread: SpreadDeployment, capsys: Any) -> None:
     show.show.main(["wide"], standalone_mode=False)
     text = capsys.readouterr().out
     for words in ("rack-7 of lab", "In use", "no route to it"):

@@ -25,7 +25,7 @@ from capabilities.token.services import list_expiring_grants
 from dmsweb.accounts.models import User
 from node.models import Node, NodeEvent, Outgoing, Peer
 from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.doorway import house
+from tests.unit.node.doorway import create_local_site
 from workers.tasks import monitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -37,7 +37,7 @@ PEERS = "/dms/node/peers"
 def dms(command: Dms, monkeypatch: pytest.MonkeyPatch) -> Iterator[Dms]:
     """Run commands at a site with the contexts `org` and `me`, whose keys are cheap to unlock."""
     monkeypatch.setattr(keystore, "_N", 1024)
-    with house():
+    with create_local_site():
         for name in ("org", "me"):
             command("cap", "new", name)
         yield command

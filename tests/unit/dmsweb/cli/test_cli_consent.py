@@ -53,7 +53,7 @@ def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any, tmp_path: Pat
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "call", terminal.call)
     monkeypatch.setattr(Session, "get", terminal.get)
-    tree = world.ensemble({"one": world.allocation("service")}, metadata={"name": "mine"})
+    tree = world.make_ensemble({"one": world.make_allocation("service")}, metadata={"name": "mine"})
     Path("ensemble.json").write_text(json.dumps(tree))
     return terminal
 
@@ -132,8 +132,8 @@ def test_apply_stores_own_machines_option_even_if_the_file_is_unchanged(dms):
 
 def test_plan_with_own_machines_explains_why_no_other_site_bids(dms):
     Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
-    large = world.allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
-    Path("large.json").write_text(json.dumps(world.ensemble({"one": large})))
+    large = world.make_allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
+    Path("large.json").write_text(json.dumps(world.make_ensemble({"one": large})))
     assert "only the machines of this site" in dms("plan -f large.json --own-machines", 1)
 
 

@@ -22,8 +22,8 @@ from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
 from dmsweb.cli.run.schedule_lines import SCHEDULES
-from tests.unit.deployments.storage.secret.test_secrets import using
-from tests.unit.dmsweb.elsewhere import Spread
+from tests.unit.deployments.storage.secret.test_secrets import make_ensemble_with_secrets
+from tests.unit.dmsweb.elsewhere import SpreadDeployment
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +83,7 @@ def test_any_table_is_truncated_to_the_terminal_width(rows: list[list[str]]) -> 
 @pytest.fixture
 def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[dict[str, Any]]:
     """Let the command line read from this process as bob, and return its requests for a terminal."""
-    Spread(people)
+    SpreadDeployment(people)
     client, requests = people.client("bob"), []
 
     def get(session: Session, path: str, **params: Any) -> Any:
@@ -216,7 +216,7 @@ def test_command_fails_instead_of_guessing_allocations_when_the_site_times_out(
 def test_validate_reports_when_an_error_left_the_secrets_unchecked(
     asked, monkeypatch, capsys, tmp_path, refusal
 ) -> None:
-    (tmp_path / "one.yaml").write_text(using("KEY"))
+    (tmp_path / "one.yaml").write_text(make_ensemble_with_secrets("KEY"))
     refuse(monkeypatch, "call", "/dms/node/deployment/secret/check", refusal)
     assert run(["validate", "one.yaml"]) == 0
     assert ("the secrets were not checked" in capsys.readouterr().err) is (refusal is SILENT)

@@ -15,7 +15,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Context
 from tests.support import ledger_cli
 from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.doorway import house
+from tests.unit.node.doorway import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FRIEND = encode_did_key(PrivateKey.generate().public)
@@ -28,7 +28,7 @@ def dms(command: Dms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
     monkeypatch.setenv("DMS_LEDGER_CLI", str(ledger_cli.install(tmp_path)))
     for name in ("STAND_IN", "STAND_IN_SEED"):
         monkeypatch.delenv(name, raising=False)
-    with house():
+    with create_local_site():
         yield command
     for file in settings.DMS_HOME.root.glob(f"{wallet_accounts.ALIASES_FILE}*"):
         file.unlink()

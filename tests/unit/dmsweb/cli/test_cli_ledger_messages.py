@@ -23,7 +23,7 @@ from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli
-from tests.unit.node.doorway import DAY_NS, NS, House, content, house
+from tests.unit.node.doorway import DAY_NS, NS, LocalSite, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -40,13 +40,13 @@ class Local(Session):
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
-def session(here: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Session:
+def session(here: LocalSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Session:
     monkeypatch.setenv("DMS_LEDGER_CLI", str(ledger_cli.install(tmp_path)))
     made = Local()
     made.handle = here.handle.document()
@@ -60,7 +60,9 @@ def asked(session: Session, *held: Token, path: str = "/test/who", name: str = "
     return Envelope.from_document(made)
 
 
-def test_wallet_root_signs_messages_through_a_short_lived_delegate_key(here: House, session: Session) -> None:
+def test_wallet_root_signs_messages_through_a_short_lived_delegate_key(
+    here: LocalSite, session: Session
+) -> None:
     did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
     add_root_anchor(did)
     envelope = asked(session)
@@ -68,22 +70,22 @@ def test_wallet_root_signs_messages_through_a_short_lived_delegate_key(here: Hou
     assert envelope.sender.id_did != did
     assert 200 * NS < envelope.expires_ns - time.time_ns() < 301 * NS
     # Whoever answers knows for whom the fresh key speaks.
-    assert content(receive(envelope.to_json())) == {"Text": did}
+    assert parse_reply(receive(envelope.to_json())) == {"Text": did}
 
 
-def test_tokens_granted_to_a_wallet_are_attached_to_its_messages(here: House, session: Session) -> None:
+def test_tokens_granted_to_a_wallet_are_attached_to_its_messages(here: LocalSite, session: Session) -> None:
     did = encode_did_key(load_hardware_wallet_key(session, "ledger:1").public)
-    refused = content(receive(asked(session).to_json()))
+    refused = parse_reply(receive(asked(session).to_json()))
     assert refused["status"] == 403
     until = time.time_ns() + DAY_NS
     given = issue_token(
         node_key(), action="delegate", subject=did, capabilities=["/test/who"], expires_ns=until, depth=2
     )
-    assert content(receive(asked(session, given).to_json())) == {"Text": did}
-    assert content(receive(asked(session, given, path="/test/echo").to_json()))["status"] == 403
+    assert parse_reply(receive(asked(session, given).to_json())) == {"Text": did}
+    assert parse_reply(receive(asked(session, given, path="/test/echo").to_json()))["status"] == 403
 
 
-def test_keystore_key_signs_messages_directly(here: House, session: Session) -> None:
+def test_keystore_key_signs_messages_directly(here: LocalSite, session: Session) -> None:
     key = PrivateKey.generate()
     add_root_anchor(encode_did_key(key.public))
     path = get_key_path(session, "carol")
@@ -94,12 +96,12 @@ def test_keystore_key_signs_messages_directly(here: House, session: Session) -> 
         path.unlink()
     assert envelope.sender.did == envelope.sender.id_did == encode_did_key(key.public)
     assert envelope.expires_ns - time.time_ns() < 31 * NS
-    assert content(receive(envelope.to_json())) == {"Text": envelope.sender.did}
+    assert parse_reply(receive(envelope.to_json())) == {"Text": envelope.sender.did}
 
 
-def test_wallet_delegation_cannot_be_used_by_another_key(here: House, session: Session) -> None:
+def test_wallet_delegation_cannot_be_used_by_another_key(here: LocalSite, session: Session) -> None:
     add_root_anchor(encode_did_key(load_hardware_wallet_key(session, "ledger:1").public))
     good, thief = asked(session), PrivateKey.generate()
     stolen = replace(good, sender=replace(good.sender, public_key=thief.public), nonce=good.nonce + 1)
-    assert content(receive(stolen.sign(thief).to_json()))["status"] == 403
-    assert "Text" in content(receive(good.to_json()))
+    assert parse_reply(receive(stolen.sign(thief).to_json()))["status"] == 403
+    assert "Text" in parse_reply(receive(good.to_json()))

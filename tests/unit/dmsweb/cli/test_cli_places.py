@@ -37,8 +37,8 @@ def machine(dms) -> Node:
         executors={name: {"available": True, "detail": "", "hint": ""} for name in ("docker", "process")},
         preferences={"container_rights": "tight"},
     )
-    container = world.allocation(executor="docker", execution={"type": "docker", "image": "mine"})
-    Path("box.json").write_text(json.dumps(world.ensemble({"one": container}, metadata={"name": "box"})))
+    container = world.make_allocation(executor="docker", execution={"type": "docker", "image": "mine"})
+    Path("box.json").write_text(json.dumps(world.make_ensemble({"one": container}, metadata={"name": "box"})))
     return Node.objects.get()
 
 

@@ -12,7 +12,7 @@ from dmsweb.cli.node import machine
 from node.actors.registry import REGISTRY, Call
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.node.machines import GIB, StillProbe, make_node
+from tests.unit.node.machines import GIB, FixedProbe, make_node
 
 AMOUNT = {"cpu_cores": 1.0, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30, "gpus": []}
 NAMES = ("onboarded", "committed", "allocated", "volumes", "free", "used_by_others")
@@ -36,7 +36,7 @@ def test_resources_lists_usage_by_other_programs_below_the_ledger(
 @pytest.fixture
 def machine_node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
     """A machine with 4 cores and 16 GiB, whose behaviors the command line invokes in this process."""
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     node = make_node(onboard=False)
 
     def call(session: Session, path: str, payload: dict[str, Any]) -> dict[str, Any]:

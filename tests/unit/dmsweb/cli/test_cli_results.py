@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import print_result_hints
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
-from tests.support.archives import TIME, archive_of
+from tests.support.archives import TIME, make_archive
 
 
 class Played:
@@ -24,7 +24,7 @@ class Played:
 
     def __init__(self, *entries: str) -> None:
         self.client = self
-        self.data = archive_of(*entries).read()
+        self.data = make_archive(*entries).read()
 
     def open_transfer(self, path: str, *, params: dict[str, str]) -> io.BytesIO:
         if params["file"] == "none":

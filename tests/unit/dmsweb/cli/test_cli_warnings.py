@@ -19,7 +19,7 @@ IN_VAIN = "allocations.a.resources.disk.vendor"
 
 @pytest.fixture
 def file(tmp_path: Path) -> str:
-    tree = world.ensemble({"a": world.allocation("service")})
+    tree = world.make_ensemble({"a": world.make_allocation("service")})
     tree["allocations"]["a"]["resources"]["disk"]["vendor"] = "any"
     path = tmp_path / "vain.yaml"
     path.write_text(json.dumps(tree))

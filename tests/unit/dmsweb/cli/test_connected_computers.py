@@ -36,7 +36,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from tests.support.require import require
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import played, service, tree
+from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ROUTER_KEY = generate_wireguard_keys()[1]
@@ -48,9 +48,9 @@ class Scene:
     def __init__(self, people: Any) -> None:
         self.people = people
         Node.objects.update(router_engine="engine")
-        given = tree(web=service()) | {"metadata": {"name": "shop"}}
-        self.row = world.submit(people.node, people.identity("bob"), given)
-        played(self.row)
+        given = make_service_ensemble(web=make_service()) | {"metadata": {"name": "shop"}}
+        self.row = world.submit_ensemble(people.node, people.identity("bob"), given)
+        run_until_settled(self.row)
         self.share("use")
 
     def ask(self, who: str, path: str, **payload: Any) -> dict[str, Any]:
@@ -148,10 +148,10 @@ ENDS = {
     ],
     "the deployment ends": lambda scene: (
         scene.ask("bob", "/dms/node/deployment/shutdown"),
-        played(scene.row),
+        run_until_settled(scene.row),
     ),
     "the deployment ends and starts again at once": lambda scene: [
-        (scene.ask("bob", f"/dms/node/deployment/{verb}"), played(scene.row))
+        (scene.ask("bob", f"/dms/node/deployment/{verb}"), run_until_settled(scene.row))
         for verb in ("shutdown", "start")
     ],
 }

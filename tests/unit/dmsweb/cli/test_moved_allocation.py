@@ -28,10 +28,10 @@ from dmsweb.cli.deployment import control, lists, show, stats, waiting
 from dmsweb.cli.log import logs
 from node.models import Node
 from node.volume.services import record_volume_mount
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.unit.deployments import world
-from tests.unit.dmsweb.elsewhere import Spread
-from tests.unit.dmsweb.moved import Moved, move
+from tests.unit.dmsweb.elsewhere import SpreadDeployment
+from tests.unit.dmsweb.moved import MovedDeployment, create_moved_deployment
 from workers.streams import stream_requests
 from workers.streams.log import source
 
@@ -55,7 +55,7 @@ ASKED: dict[str, dict[str, Any]] = {
 
 
 @pytest.fixture
-def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
+def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> MovedDeployment:
     """The moved service. Each further machine answers for a log with its name and the attempt that it was asked for."""
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
 
@@ -70,7 +70,7 @@ def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
         lambda _, asked: b"[]" if isinstance(asked, stream_requests.LogAttempts) else b'""',
     )
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source.AllocationLogs())
-    made = move(people)
+    made = create_moved_deployment(people)
     owner, now = people.identity("bob"), timezone.now()
     record_volume_mount(
         made.new.node, owner=owner, folder="f", name="data", now=now, allocation_id=made.new.pk
@@ -110,7 +110,7 @@ def keys_in(answer: object) -> list[str]:
     return re.findall(r".{0,80}web~2", re.sub(r'("instance": |data-instance=)"[^"]*"', "", text))
 
 
-def test_api_lists_do_not_expose_instance_keys(moved: Moved) -> None:
+def test_api_lists_do_not_expose_instance_keys(moved: MovedDeployment) -> None:
     moved.call("/dms/node/allocation/exec", EnsembleID="shop", Command=["ls"])
     paths = json.loads((settings.BASE_DIR / "docs/openapi.json").read_text())["paths"]
     alice, naming = moved.people.client("alice"), set()
@@ -122,14 +122,14 @@ def test_api_lists_do_not_expose_instance_keys(moved: Moved) -> None:
     assert naming >= {"allocations", "events", "exec-sessions", "reservations", "ports"}
 
 
-def test_behaviors_return_the_stable_allocation_id(moved: Moved) -> None:
+def test_behaviors_return_the_stable_allocation_id(moved: MovedDeployment) -> None:
     for path, asked in ASKED.items():
         answer = moved.call(path, **asked)
         assert moved.id in json.dumps(answer) and not keys_in(answer), path
     assert Allocation.objects.get(pk=moved.new.pk).desired == "stop"
 
 
-def test_allocation_id_resolves_to_the_new_instance(moved: Moved) -> None:
+def test_allocation_id_resolves_to_the_new_instance(moved: MovedDeployment) -> None:
     row = moved.get(f"/allocations/{moved.id}/")
     assert (row["id"], row["instance"], row["replaces"]) == (moved.id, f"{moved.id}~2", f"{moved.id}~1")
     assert (row["node"], row["desired"], row["version"]) == (moved.new.node.name, "run", 1)
@@ -143,7 +143,7 @@ def test_allocation_id_resolves_to_the_new_instance(moved: Moved) -> None:
     assert moved.post(f"/allocations/{moved.id}/restart/").json()["restart_why"]
 
 
-def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved: Moved) -> None:
+def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved: MovedDeployment) -> None:
     def starts(key: str) -> list[str]:
         lines = moved.get("/events/", allocation=key, ordering="id")["items"]
         return [line["text"] for line in lines if "started" in line["text"]]
@@ -152,7 +152,7 @@ def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved:
     assert starts(f"{moved.id}~1") == ["here.web started"]
 
 
-def test_lists_have_replaced_instances_only_on_request(moved: Moved) -> None:
+def test_lists_have_replaced_instances_only_on_request(moved: MovedDeployment) -> None:
     assert [row["current"] for row in moved.get("/allocations/")["items"]] == [True]
     assert [row["current"] for row in moved.get("/allocations/", replaced="true")["items"]] == [True, False]
     assert moved.people.client("bob").get("/api/v1/allocations/?replaced=perhaps").status_code == 400
@@ -168,7 +168,7 @@ def test_lists_have_replaced_instances_only_on_request(moved: Moved) -> None:
         assert admin.get(f"/admin/deployments/allocation/{asked_for}").context["cl"].result_count == count
 
 
-def test_a_replaced_instance_can_be_read_by_the_same_rights(moved: Moved) -> None:
+def test_a_replaced_instance_can_be_read_by_the_same_rights(moved: MovedDeployment) -> None:
     path = f"/allocations/{moved.id}~1/"
     assert (moved.get(path)["node"], moved.get(path)["current"]) == (moved.old.node.name, False)
     assert [one["cause"] for one in moved.get(f"{path}attempts/")["items"]] == ["node_lost"]
@@ -182,7 +182,7 @@ def test_a_replaced_instance_can_be_read_by_the_same_rights(moved: Moved) -> Non
 
 
 @pytest.mark.parametrize("verb", ["stop", "restart"])
-def test_replaced_instance_refuses_control_requests(moved: Moved, verb: str) -> None:
+def test_replaced_instance_refuses_control_requests(moved: MovedDeployment, verb: str) -> None:
     answer = moved.post(f"/allocations/{moved.id}~1/{verb}/")
     assert (answer.status_code, answer.json()["hint"]) == (409, "name it without ~1")
     with pytest.raises(Refusal, match="serves now"):
@@ -190,7 +190,7 @@ def test_replaced_instance_refuses_control_requests(moved: Moved, verb: str) -> 
     assert not Allocation.objects.get(pk=moved.new.pk).stopping
 
 
-def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: Moved, dms: Any) -> None:
+def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: MovedDeployment, dms: Any) -> None:
     first, second = f"{moved.old.node.name} attempt 1\n", f"{moved.new.node.name} attempt 2\n"
     assert dms(logs.logs, "shop") == dms(logs.logs, "shop", "web", "--attempt", "2") == second
     for words in (["--previous"], ["--attempt", "1"], ["web~1"]):
@@ -201,13 +201,13 @@ def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: Moved,
 
 
 def test_attempt_of_a_started_instance_is_its_own_even_if_its_predecessor_counted_on(
-    moved: Moved, dms: Any
+    moved: MovedDeployment, dms: Any
 ) -> None:
     Allocation.objects.update(attempt=2, started_at=timezone.now())
     assert dms(logs.logs, "shop", "web", "--attempt", "2") == f"{moved.new.node.name} attempt 2\n"
 
 
-def test_port_ticket_stays_valid_after_the_move(moved: Moved) -> None:
+def test_port_ticket_stays_valid_after_the_move(moved: MovedDeployment) -> None:
     bob = moved.people.identity("bob")
     assert find_port_refusal(bob, PortTicket(bob.pk, moved.old.pk, 80, site=False)) is None
     assert [copy.key for copy in resolve_service_route(moved.old.deployment_id, "web").copies] == [
@@ -215,7 +215,7 @@ def test_port_ticket_stays_valid_after_the_move(moved: Moved) -> None:
     ]
 
 
-def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: Any) -> None:
+def test_commands_show_the_replaced_instance_only_on_request(moved: MovedDeployment, dms: Any) -> None:
     for command, words in ((lists.get, ["allocations", "shop"]), (show.show, ["shop"])):
         assert "web~" not in dms(command, *words)
         assert re.search(r"web~1 .*[Ff]ailed", dms(command, *words, "--replaced"))
@@ -223,16 +223,16 @@ def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: 
 
 
 def test_stop_waits_for_the_end_of_one_allocation(
-    moved: Moved, dms: Any, monkeypatch: pytest.MonkeyPatch
+    moved: MovedDeployment, dms: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "dmsweb.client.waiting.sleep_before_next_poll", lambda began: world.ended(moved.new, "stopped")
+        "dmsweb.client.waiting.sleep_before_next_poll", lambda began: world.report_ended(moved.new, "stopped")
     )
     assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
 
 def test_request_to_an_unreachable_site_is_reported_as_pending(people: Any, dms: Any) -> None:
-    spread = Spread(people)
+    spread = SpreadDeployment(people)
     assert "db of wide will restart once lab answers again" in dms(control.restart, "wide", "db")
     told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
     assert "still running after 0 s" in told and "db of wide will stop once lab answers again" in told
@@ -241,10 +241,10 @@ def test_request_to_an_unreachable_site_is_reported_as_pending(people: Any, dms:
     assert dms(control.start, "wide", "db") == "starting db of wide, once lab answers again\n"
 
 
-def test_start_cancels_an_unfinished_stop(moved: Moved, dms: Any) -> None:
+def test_start_cancels_an_unfinished_stop(moved: MovedDeployment, dms: Any) -> None:
     dms(control.stop, "shop", "web")
     assert dms(control.start, "shop", "web") == "starting web of shop\n"
-    world.ended(moved.new, "stopped")
+    world.report_ended(moved.new, "stopped")
     assert deployment_advance(moved.deployment.pk) == "Running"
     row = moved.get(f"/allocations/{moved.id}/")
     assert (row["instance"], row["desired"], row["status"], row["attempt"]) == (
@@ -255,14 +255,14 @@ def test_start_cancels_an_unfinished_stop(moved: Moved, dms: Any) -> None:
     )
 
 
-def test_service_is_not_ready_while_its_restart_is_only_requested(moved: Moved, dms: Any) -> None:
+def test_service_is_not_ready_while_its_restart_is_only_requested(moved: MovedDeployment, dms: Any) -> None:
     Allocation.objects.filter(pk=moved.new.pk).update(up_at=timezone.now())
     assert "timed_out" not in waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)
     dms(control.restart, "shop")
     assert waiting.wait_for_deployment(Session(), moved.deployment.pk, 0)["timed_out"]
 
 
-def test_pages_show_the_allocation_id_and_collapse_the_replaced_instance(moved: Moved) -> None:
+def test_pages_show_the_allocation_id_and_collapse_the_replaced_instance(moved: MovedDeployment) -> None:
     alice, key = moved.people.client("alice"), moved.deployment.pk
     page = alice.get(f"/deployments/{key}/details/").content.decode()
     fold = page.partition('id="replaced"')[2].partition("</details>")[0]
@@ -277,14 +277,14 @@ def test_pages_show_the_allocation_id_and_collapse_the_replaced_instance(moved: 
 
 def test_standby_instance_shows_what_it_waits_for(people: Any, dms: Any) -> None:
     deployment = people.deploy(status="Provisioning")
-    instance_row(deployment, people.node, desired="standby", prepared_at=timezone.now())
+    create_instance_row(deployment, people.node, desired="standby", prepared_at=timezone.now())
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
     for text in (page, dms(show.show, "of-bob")):
         assert "Standby" in text and "prepared; it starts when what it replaces has ended" in text
     assert "Standby" in dms(lists.get, "allocations")
 
 
-def test_info_query_count_is_independent_of_the_number_of_versions(moved: Moved) -> None:
+def test_info_query_count_is_independent_of_the_number_of_versions(moved: MovedDeployment) -> None:
     def queries() -> int:
         with CaptureQueriesContext(connection) as asked:
             moved.call("/dms/node/deployment/info", ID="shop", IncludeReplaced=True)
@@ -297,20 +297,24 @@ def test_info_query_count_is_independent_of_the_number_of_versions(moved: Moved)
         moved.deployment.version = Version.objects.create(
             deployment=moved.deployment, number=number, ensemble={}
         )
-        instance_row(moved.deployment, moved.new.node, f"here.a{number}", current=False, replaces=moved.old)
+        create_instance_row(
+            moved.deployment, moved.new.node, f"here.a{number}", current=False, replaces=moved.old
+        )
     assert queries() == few
 
 
-def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_each(moved: Moved) -> None:
+def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_each(
+    moved: MovedDeployment,
+) -> None:
     moved.call("/dms/node/deployment/shutdown", ID="shop")
     deployment_advance(moved.deployment.pk)
-    world.ended(moved.new, "stopped")
+    world.report_ended(moved.new, "stopped")
     assert deployment_advance(moved.deployment.pk) == "Completed"
     Version.objects.create(deployment=moved.deployment, number=2, ensemble={})
     # More than the database deletes with one statement, each after the one that it replaces.
     before = moved.new
     for number in range(120):
-        before = instance_row(
+        before = create_instance_row(
             moved.deployment, moved.new.node, f"here.z{number}", current=False, attempt=2, replaces=before
         )
     moved.call("/dms/node/deployment/delete", ID="shop")

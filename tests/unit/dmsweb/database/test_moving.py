@@ -22,9 +22,9 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.database import sqlite_import
 from dmsweb.database.sqlite_import import FILES
 from dmsweb.home import Home
-from tests.support.migrated import tables_give
+from tests.support.migrated import copy_into_home
 from tests.support.require import ROOT
-from tests.support.services import postgres_cluster
+from tests.support.services import run_postgres
 from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
@@ -101,8 +101,8 @@ def rows(model: type[models.Model], alias: str) -> list[tuple[Any, ...]]:
 @pytest.fixture
 def aliases(tmp_path: Path, django_db_blocker: Any) -> Iterator[dict[str, str]]:
     """An old SQLite site with rows in every table, and an empty PostgreSQL: aliases for both."""
-    tables_give(tmp_path)
-    with postgres_cluster() as url, django_db_blocker.unblock():
+    copy_into_home(tmp_path)
+    with run_postgres() as url, django_db_blocker.unblock():
         with psycopg.connect(url) as found:
             info = found.info
             place = {"HOST": info.host, "USER": info.user, "NAME": info.dbname, "PORT": str(info.port)}

@@ -28,7 +28,7 @@ from dmsweb.launch.doctor import (
 from dmsweb.launch.doctor.check import find_command_error
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartupError
-from tests.support.identity_provider import identity_provider
+from tests.support.identity_provider import run_identity_provider
 from tests.support.require import ROOT, require
 from workers.executors.process import cgroups, namespaces
 from workers.network.firewall import watchdog as watchdog
@@ -392,7 +392,7 @@ def test_identity_provider_check_reports_each_misconfiguration(monkeypatch: pyte
     monkeypatch.delenv("DMS_OIDC_ISSUER", raising=False)
     monkeypatch.delenv("DMS_OIDC_CLIENT_ID", raising=False)
     assert told().startswith("no identity provider")
-    with identity_provider() as running:
+    with run_identity_provider() as running:
         assert "without DMS_OIDC_CLIENT_ID" in told(ISSUER=running.url)
         assert told(CLIENT_ID="dms") == running.url
         running.changed_document = {"issuer": "https://other.example"}

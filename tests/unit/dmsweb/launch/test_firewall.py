@@ -14,7 +14,7 @@ from node.firewall.behaviors import ACCEPT, SET, STATUS
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.models import FirewallRule, Peer
-from tests.unit.deployments.access.firewall.guests import site
+from tests.unit.deployments.access.firewall.guests import create_known_site
 
 pytestmark = pytest.mark.django_db
 BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
@@ -34,7 +34,7 @@ def rules(answer):
 
 
 def test_firewall_rules_can_be_set_listed_and_removed(people):
-    site("lab")
+    create_known_site("lab")
     assert rules(ask(people, STATUS)) == {"own": ["everything"], "guests": ["internet"]}
     ask(people, SET, Allow=["10.0.0.5/32:3128/TCP"])
     shown = rules(ask(people, SET, For="lab", Allow=["10.1.0.0/16"]))
@@ -62,7 +62,7 @@ def test_invalid_rule_is_refused_with_its_field_and_changes_nothing(people, payl
 
 
 def test_site_named_own_does_not_get_the_rule_for_own_work(people):
-    did = site("own").did
+    did = create_known_site("own").did
     ask(people, SET, For="own", Allow=["10.0.0.5"])
     answer = ask(people, SET, For=did, Allow=["10.0.0.6"])
     assert [(one["Reach"], one["Allowed"]) for one in answer["Rules"] if one["For"] == did] == [
@@ -72,7 +72,7 @@ def test_site_named_own_does_not_get_the_rule_for_own_work(people):
 
 
 def test_the_rule_of_a_forgotten_site_can_be_removed(people):
-    did = site("lab").did
+    did = create_known_site("lab").did
     ask(people, SET, For="lab", Reach="everything")
     Peer.objects.all().delete()
     assert list(rules(ask(people, SET, For=did, Reach="usual"))) == ["own", "guests"]

@@ -54,11 +54,13 @@ def read_rows(client, path, **query):
 
 
 def start_service(people, owner, name, inner_port=8080, cores=0.25):
-    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "app:1"})
+    service = world.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "app:1"}
+    )
     service["resources"]["cpu"]["cores"] = cores
-    ensemble = world.ensemble({name: service}, metadata={"name": f"{name}-app"})
+    ensemble = world.make_ensemble({name: service}, metadata={"name": f"{name}-app"})
     ensemble["nodes"]["here"]["ports"] = [{"public": 0, "private": inner_port, "allocation": name}]
-    deployment = world.submit(people.node, people.identity(owner), ensemble)
+    deployment = world.submit_ensemble(people.node, people.identity(owner), ensemble)
     deployment_advance(deployment.pk)
     world.started(deployment.allocations.get())
     deployment_advance(deployment.pk)

@@ -15,10 +15,10 @@ from capabilities.models import AuditEntry, Team
 from deployments.models import Access, Array, Deployment, WebAddress
 from node.actors.invocation import invoke
 from node.models import Volume
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.array.batch import TASK, ask
-from tests.unit.dmsweb.pages.test_pages_arrays import batch_of, executors_and_no_probe
+from tests.unit.dmsweb.pages.test_pages_arrays import create_array, executors_and_no_probe
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ def list_stopping():
 
 
 def test_stop_acts_only_on_what_the_confirmation_named(people):
-    array, job, ended = batch_of(people), submit_job(people, "train"), people.deploy(status="Failed")
+    array, job, ended = create_array(people), submit_job(people, "train"), people.deploy(status="Failed")
     hidden = people.deploy("charlie")
     question = people.client("bob").post(f"{STOP}?q=a", {"id": [array.key, job, ended.pk, hidden.pk]})
     assert [target.work.name for target in question.context["targets"]] == ["train", "sweep"]
@@ -83,8 +83,8 @@ def test_a_new_consequence_needs_another_confirmation(people):
 
 def test_delete_confirmation_warns_of_affected_schedules_and_unnamed_volumes(people):
     bob, client = people.identity("bob"), people.client("bob")
-    web = world.allocation("service", executor="docker", execution={"type": "docker", "image": "shop:1"})
-    shop = world.submit(people.node, bob, world.ensemble({"web": web}), name="shop")
+    web = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "shop:1"})
+    shop = world.submit_ensemble(people.node, bob, world.make_ensemble({"web": web}), name="shop")
     ask(
         bob,
         "schedule/set",
@@ -102,7 +102,7 @@ def test_delete_confirmation_warns_of_affected_schedules_and_unnamed_volumes(peo
 
 
 def test_partial_refusal_is_reported_by_name(people):
-    awaited = batch_of(people, "0")
+    awaited = create_array(people, "0")
     awaited.finish()
     submit_job(people, "merge", awaited.key)
     old, restarted = (people.deploy(status="Failed").pk for _ in range(2))
@@ -129,7 +129,9 @@ def test_empty_or_oversized_selection_is_refused(people, keys):
 
 def test_sleeping_service_can_be_opened_and_stopped(people):
     sleeper = people.deploy(status="Completed", outcome="stopped", desired="stop", asleep_at=timezone.now())
-    instance_row(sleeper, people.node, "here.web-1", status="stopped", exposed="80", spec={"copy_of": "web"})
+    create_instance_row(
+        sleeper, people.node, "here.web-1", status="stopped", exposed="80", spec={"copy_of": "web"}
+    )
     client = people.client("bob")
     actions = client.get("/").context["row_actions"][sleeper.pk]
     assert actions.stoppable and "/here.web/80" in actions.open_url
@@ -150,7 +152,7 @@ def test_queries_do_not_grow_with_shared_and_public_rows(people, path):
     counts = []
     for rows in (1, 2, 3):
         service = people.deploy(status="Running", team=Team.objects.get())
-        instance = instance_row(service, people.node, status="running", exposed="80")
+        instance = create_instance_row(service, people.node, status="running", exposed="80")
         cache.set(f"probe:{instance.pk}::80", True)
         address = {"name": f"web{rows}", "only": service.pk, "port": 80, "access": Access.values[-1]}
         WebAddress.objects.create(owner=bob, published_by=bob, deployment=service, **address)
@@ -165,7 +167,7 @@ def test_queries_do_not_grow_with_shared_and_public_rows(people, path):
 
 
 def test_home_counts_the_failed_work_that_its_link_lists(people):
-    batch_of(people, "0-1").finish(0, 1)
+    create_array(people, "0-1").finish(0, 1)
     for owner in ("bob", "charlie"):
         people.deploy(owner, status="Failed")
     client = people.client("bob")

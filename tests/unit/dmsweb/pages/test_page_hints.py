@@ -15,7 +15,7 @@ from dmsweb.cli.help.table import spell_command, strip_noun
 from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
 from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
-from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
+from tests.unit.dmsweb.test_hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
 
 pytestmark = pytest.mark.slow
 
@@ -108,7 +108,11 @@ def test_a_did_becomes_its_name(people) -> None:
 
 
 def test_every_command_in_a_hint_of_the_site_has_a_page_or_is_known_to_need_a_terminal() -> None:
-    hints = [text for path, text in said() if path.startswith(ROOMS[:3]) and re.search(r"\./dms [a-z]", text)]
+    hints = [
+        text
+        for path, text in list_user_texts()
+        if path.startswith(SOURCE_PACKAGES[:3]) and re.search(r"\./dms [a-z]", text)
+    ]
     assert len(hints) > 100
     commands = {
         one.text for text in hints for one in split_hint_commands(text) if isinstance(one, HintCommand)
@@ -131,7 +135,7 @@ def test_a_command_leads_to_the_same_page_with_and_without_its_noun() -> None:
 
 def test_every_page_of_a_command_exists_and_so_does_the_command() -> None:
     for verb, page in PAGES.items():
-        assert fault(verb) == "", verb
+        assert find_command_fault(verb) == "", verb
         if page is not None:
             assert reverse(page.route, args=["0123abcd"] if page.of_deployment else [])
 

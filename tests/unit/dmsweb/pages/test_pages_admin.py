@@ -115,7 +115,7 @@ def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     entry = AuditEntry.objects.get(path=f"/dms/node/allocation/{action}")
     assert (entry.source, entry.actor, entry.outcome) == ("admin", people.identity("alice").did, "allowed")
     # Nothing happens to an ended allocation, and the person reads why.
-    world.ended(row, "stopped")
+    world.report_ended(row, "stopped")
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed")
     again = people.client("alice").post(reverse("admin:deployments_allocation_changelist"), data, follow=True)
     explanation = {"stop": "has already ended", "restart": "while it is Running; start it again"}[action]

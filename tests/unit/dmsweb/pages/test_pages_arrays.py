@@ -24,7 +24,7 @@ from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.array.batch import Batch
-from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields
+from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, make_form_data
 from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
 
 pytestmark = pytest.mark.slow
@@ -36,11 +36,11 @@ def executors_and_no_probe(monkeypatch: pytest.MonkeyPatch, people: Any) -> None
     Node.objects.update(executors={name: {"available": True} for name in ("docker", "process")})
 
 
-def batch_of(people: Any, indices: str = "0-5%2", **more: Any) -> Batch:
+def create_array(people: Any, indices: str = "0-5%2", **more: Any) -> Batch:
     return Batch.of(people.node, people.identity("bob"), indices, **more)
 
 
-def page_of(batch: Batch) -> str:
+def get_array_url(batch: Batch) -> str:
     return f"/deployments/arrays/{batch.key}/"
 
 
@@ -49,7 +49,7 @@ def names(rows: Any) -> list[str]:
 
 
 def test_the_list_home_and_the_search_show_an_array_once_and_none_of_its_tasks(people):
-    batch = batch_of(people)
+    batch = create_array(people)
     batch.end(0)
     batch.end(1, 3)
     batch.turn()
@@ -59,7 +59,7 @@ def test_the_list_home_and_the_search_show_an_array_once_and_none_of_its_tasks(p
     assert listed.context["listing"].totals == home.context["totals"] == {"Running": 1}
     assert b"1 of 6 done, 1 failed, 2 running" in listed.content
     assert [hit.url for one in bob.get("/search/?q=sweep").context["found"] for hit in one.hits] == [
-        page_of(batch)
+        get_array_url(batch)
     ]
     assert b"sweep" not in people.client("charlie").get("/deployments/").content
 
@@ -84,8 +84,8 @@ def test_arrays_and_deployments_share_the_order_and_the_pages_of_the_list(people
 
 
 def test_deployment_list_filters_apply_to_arrays(people):
-    batch_of(people, "0-1", Name="lucky").finish()
-    batch_of(people, "0-1", Name="unlucky").finish(1)
+    create_array(people, "0-1", Name="lucky").finish()
+    create_array(people, "0-1", Name="unlucky").finish(1)
     add_array(3, node=people.node, owner=people.identity("charlie"))
     people.deploy("bob", status="Failed")
 
@@ -126,53 +126,53 @@ def test_large_array_adds_no_list_queries_and_its_page_is_paginated(people):
 
 
 def test_the_page_filters_tasks_by_state_index_and_line(people):
-    batch = batch_of(people, "%2", Lines=["<b>one</b>", "two", "three 1", "four"])
+    batch = create_array(people, "%2", Lines=["<b>one</b>", "two", "three 1", "four"])
     batch.end(2, 3)
     batch.turn()
     bob = people.client("bob")
 
     def found(**asked: str) -> list[int]:
-        return [row.task.index for row in bob.get(page_of(batch), asked).context["tasks"].rows]
+        return [row.task.index for row in bob.get(get_array_url(batch), asked).context["tasks"].rows]
 
     assert (found(state="failed"), found(state="running"), found(state="waiting")) == ([2], [1, 3], [4])
     assert (found(q="1"), found(q="FOUR"), found(q="9" * 30), found(state="done")) == ([1, 3], [4], [], [])
     assert found(state="nonsense", page="x", q="\0") == [1, 2, 3, 4]
-    page = bob.get(page_of(batch)).content.decode()
+    page = bob.get(get_array_url(batch)).content.decode()
     assert "&lt;b&gt;one" in page and f"/deployments/{batch.task(2).deployment_id}/logs/" in page
     assert batch.row.watched_at is not None
 
 
 def test_task_page_links_to_its_array_and_hides_start_and_delete(people):
-    batch = batch_of(people, "0")
+    batch = create_array(people, "0")
     batch.finish(0)
     page = people.client("bob").get(f"/deployments/{batch.task(0).deployment_id}/")
-    assert page_of(batch) in page.content.decode()
+    assert get_array_url(batch) in page.content.decode()
     assert not (page.context["head"].startable or b"delete-dialog" in page.content)
 
 
 def test_the_buttons_cancel_an_array_run_the_rest_again_and_delete_it(people):
-    batch, bob = batch_of(people), people.client("bob")
-    assert b"cancel it first" in bob.post(f"{page_of(batch)}delete/", follow=True).content
-    stopping = bob.post(f"{page_of(batch)}cancel/", follow=True)
+    batch, bob = create_array(people), people.client("bob")
+    assert b"cancel it first" in bob.post(f"{get_array_url(batch)}delete/", follow=True).content
+    stopping = bob.post(f"{get_array_url(batch)}cancel/", follow=True)
     assert stopping.context["line"].shown == "ShuttingDown" and b"Run the rest" not in stopping.content
     for index in (0, 1):
         batch.end(index, cause="stopped")
     batch.turn()
-    assert b"Run the rest again" in bob.get(page_of(batch)).content
-    assert b"sweep runs 6 tasks again" in bob.post(f"{page_of(batch)}retry/", follow=True).content
+    assert b"Run the rest again" in bob.get(get_array_url(batch)).content
+    assert b"sweep runs 6 tasks again" in bob.post(f"{get_array_url(batch)}retry/", follow=True).content
     batch.turn()
     batch.finish()
-    assert b"sweep is deleted" in bob.post(f"{page_of(batch)}delete/", follow=True).content
-    assert bob.get(page_of(batch)).status_code == 404
+    assert b"sweep is deleted" in bob.post(f"{get_array_url(batch)}delete/", follow=True).content
+    assert bob.get(get_array_url(batch)).status_code == 404
 
 
 @pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
 def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
-    batch = batch_of(
+    batch = create_array(
         people,
         "0-2",
         Grid=['state==1+1,-0.5,"ü,b"'],
-        Ensemble=world.ensemble({"main": world.allocation(results=["/out"])}),
+        Ensemble=world.make_ensemble({"main": world.make_allocation(results=["/out"])}),
     )
     batch.end(0)
     batch.end(1, 3)
@@ -187,7 +187,7 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
     async def read(answer: Any) -> bytes:
         return b"".join([chunk async for chunk in answer])
 
-    whole = async_to_sync(read)(people.client("bob").get(f"{page_of(batch)}results/"))
+    whole = async_to_sync(read)(people.client("bob").get(f"{get_array_url(batch)}results/"))
     with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
         files = {one.name: archive.extractfile(one).read() for one in archive}
     assert list(files) == [
@@ -211,8 +211,8 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
 
 def test_page_shows_image_command_and_size(people):
     execution = {"type": "docker", "image": "trainer:2", "cmd": ["echo", "<b>"]}
-    ensemble = world.ensemble({"main": world.allocation(executor="docker", execution=execution)})
-    page = people.client("bob").get(page_of(batch_of(people, "0", Ensemble=ensemble))).text
+    ensemble = world.make_ensemble({"main": world.make_allocation(executor="docker", execution=execution)})
+    page = people.client("bob").get(get_array_url(create_array(people, "0", Ensemble=ensemble))).text
     assert "trainer:2" in page and "echo &#x27;&lt;b&gt;&#x27;" in page and "0.5 cores" in page
 
 
@@ -225,8 +225,8 @@ def test_page_shows_image_command_and_size(people):
     ],
 )
 def test_run_again_submits_the_same_tasks_as_a_new_array(people, indices, fields):
-    batch, bob = batch_of(people, indices, Retries=2, **fields), people.client("bob")
-    url = f"{page_of(batch)}rerun/"
+    batch, bob = create_array(people, indices, Retries=2, **fields), people.client("bob")
+    url = f"{get_array_url(batch)}rerun/"
     assert "has not ended" in bob.post(url, follow=True).text
     batch.finish()
     assert people.client("alice").post(url).status_code == 403
@@ -238,7 +238,7 @@ def test_run_again_submits_the_same_tasks_as_a_new_array(people, indices, fields
 
 
 def test_array_updates_reach_only_users_who_can_see_it(people):
-    group = f"array.{batch_of(people).key}"
+    group = f"array.{create_array(people).key}"
     heard = {
         name: filter_allowed_groups(people.identity(name), [group]) for name in ("alice", "bob", "charlie")
     }
@@ -247,7 +247,7 @@ def test_array_updates_reach_only_users_who_can_see_it(people):
 
 def test_form_previews_and_submits_an_array(people):
     bob = people.client("bob")
-    form = fields(name="mine", type="task") | {
+    form = make_form_data(name="mine", type="task") | {
         "array-indices": "%2",
         "array-lines": "\r\na b\r\nc",
         "array-retries": "1",
@@ -273,7 +273,7 @@ def test_form_previews_and_submits_an_array(people):
     ],
 )
 def test_the_form_says_what_is_wrong_with_an_array_and_keeps_its_fields(people, wrong, told):
-    bob, form = people.client("bob"), fields(type="task") | {"array-indices": "0-3"} | wrong
+    bob, form = people.client("bob"), make_form_data(type="task") | {"array-indices": "0-3"} | wrong
     assert told in bob.post(SUMMARY, form).context["many_fault"].detail
     answer = bob.post(NEW, form)
     assert answer.status_code == 422 and f'value="{form["array-indices"]}"' in answer.content.decode()

@@ -22,20 +22,22 @@ def unmeasured(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
 
 
-def tree(cores):
+def make_service_ensemble(cores):
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.ensemble({"one": world.allocation("service", resources=resources)})
+    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)})
 
 
-def submit(people, cores, **asked):
-    deployment = world.submit(people.node, people.identity("bob"), tree(cores), **asked)
+def submit_service(people, cores, **asked):
+    deployment = world.submit_ensemble(
+        people.node, people.identity("bob"), make_service_ensemble(cores), **asked
+    )
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
 
 
 def test_plan_is_shown_below_the_editor_without_deploying(people):
-    source = json.dumps(tree(1))
+    source = json.dumps(make_service_ensemble(1))
     page = people.client("bob").post("/deployments/new/", {"source": source, "plan": "1"})
     text = page.content.decode()
     assert page.status_code == 200
@@ -44,7 +46,7 @@ def test_plan_is_shown_below_the_editor_without_deploying(people):
     assert not Deployment.objects.exists()
     text = (
         people.client("bob")
-        .post("/deployments/new/", {"source": json.dumps(tree(64)), "plan": "1"})
+        .post("/deployments/new/", {"source": json.dumps(make_service_ensemble(64)), "plan": "1"})
         .content.decode()
     )
     assert "cannot be placed" in text
@@ -54,9 +56,9 @@ def test_plan_is_shown_below_the_editor_without_deploying(people):
 
 
 def test_queue_position_is_shown_on_pages_and_in_the_api(people):
-    submit(people, 2)
-    queued = submit(people, 1, queue=True)
-    second = submit(people, 0.5, queue=True)
+    submit_service(people, 2)
+    queued = submit_service(people, 1, queue=True)
+    second = submit_service(people, 0.5, queue=True)
     client = people.client("bob")
     for path in ("/deployments/", f"/deployments/{second.pk}/"):
         text = client.get(path).content.decode()
@@ -72,9 +74,9 @@ def test_queue_position_is_shown_on_pages_and_in_the_api(people):
 
 
 def test_queue_page_explains_the_order_and_sets_weights(people):
-    submit(people, 2)
-    submit(people, 1, queue=True)
-    other = world.submit(people.node, people.identity("alice"), tree(1), queue=True)
+    submit_service(people, 2)
+    submit_service(people, 1, queue=True)
+    other = world.submit_ensemble(people.node, people.identity("alice"), make_service_ensemble(1), queue=True)
     deployment_advance(other.pk)
     text = people.client("bob").get("/queue/").content.decode()
     assert "bob has used 2 times its entitlement" in text
@@ -95,8 +97,10 @@ def test_queue_page_explains_the_order_and_sets_weights(people):
 
 
 def test_editor_queues_a_deployment_only_when_requested(people):
-    people.client("bob").post("/deployments/new/", {"source": json.dumps(tree(1)), "queue": "1"})
-    people.client("bob").post("/deployments/new/", {"source": json.dumps(tree(1))})
+    people.client("bob").post(
+        "/deployments/new/", {"source": json.dumps(make_service_ensemble(1)), "queue": "1"}
+    )
+    people.client("bob").post("/deployments/new/", {"source": json.dumps(make_service_ensemble(1))})
     assert list(Deployment.objects.order_by("created_at").values_list("queue_wanted", flat=True)) == [
         True,
         False,
@@ -129,7 +133,7 @@ def test_quotas_are_shown_and_set_on_their_page(people):
     admin.post(
         "/account/quota/", {"identity": people.identity("bob").did, "cpu_centicores": "1.5", "gpus": "0"}
     )
-    submit(people, 1)
+    submit_service(people, 1)
     for path in ("/account/quota/", "/"):
         text = bob.get(path).content.decode()
         assert "1 core of 1.5 cores" in text
@@ -145,13 +149,13 @@ def test_quotas_are_shown_and_set_on_their_page(people):
     )
     bob.post("/account/quota/", {"cpu_centicores": "unlimited"})
     assert "1 core of 1.5 cores" in bob.get("/account/quota/").content.decode()
-    refused = bob.post("/deployments/new/", {"source": json.dumps(tree(1))})
+    refused = bob.post("/deployments/new/", {"source": json.dumps(make_service_ensemble(1))})
     assert refused.status_code == 409
     assert "1 core used, 1 core wanted, 1.5 cores allowed" in refused.content.decode()
 
 
 def running_service(people):
-    deployment = submit(people, 0.5)
+    deployment = submit_service(people, 0.5)
     world.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
@@ -178,7 +182,7 @@ def test_an_ended_deployment_starts_again_from_its_page(people):
     deployment = running_service(people)
     client, path = people.client("bob"), f"/deployments/{deployment.pk}/"
     assert f"{path}start/" not in client.get(path).content.decode()
-    world.ended(deployment.allocations.get(), "exit_code", 1)
+    world.report_ended(deployment.allocations.get(), "exit_code", 1)
     assert deployment_advance(deployment.pk) == "Failed"
     assert f"{path}start/" in client.get(path).content.decode()
     answer = client.post(f"{path}start/", follow=True).content.decode()

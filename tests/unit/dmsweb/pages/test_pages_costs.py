@@ -25,8 +25,8 @@ from dmsweb.cli.cost.contract import contract
 from dmsweb.cli.cost.statement import statement
 from node.actors.invocation import invoke
 from node.models import Notice, Peer
-from tests.support.random_words import without_random_words
-from tests.unit.deployments.billing.cost.books import HOUR, Partner, charged
+from tests.support.random_words import strip_random_words
+from tests.unit.deployments.billing.cost.books import HOUR, PartnerSite, make_charged_span
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ODD = '=cmd|"<b>x</b>'
@@ -45,16 +45,16 @@ def lab(people):
     """Bob has spent 3 EUR there and Alice 5 USD, and the site has spent 10 EUR here."""
     noon = timezone.now().replace(hour=12)
     with time_machine.travel(noon):
-        found, begin = Partner(people.node), noon - timedelta(hours=11)
+        found, begin = PartnerSite(people.node), noon - timedelta(hours=11)
         bob, alice = (
             {"given": False, "owner": people.identity(name), "person": name, "person_name": name}
             for name in ("bob", "alice")
         )
         Charge.objects.bulk_create(
             [
-                charged(found.did, begin, 3 * HOUR, name=ODD, **bob),
-                charged(found.did, begin, 5 * HOUR, name="of-alice", currency="USD", **alice),
-                charged(found.did, begin, 10 * HOUR, name="guest", person="0123456789abcdef"),
+                make_charged_span(found.did, begin, 3 * HOUR, name=ODD, **bob),
+                make_charged_span(found.did, begin, 5 * HOUR, name="of-alice", currency="USD", **alice),
+                make_charged_span(found.did, begin, 10 * HOUR, name="guest", person="0123456789abcdef"),
             ]
         )
         yield found
@@ -161,7 +161,7 @@ def test_a_budget_is_set_on_the_page_and_seen_by_its_person(people, lab, dms):
     assert "75 %" in dms(budget, "set", "alice", "1", "USD")
     for url in ("/costs/", "/costs/budgets/"):
         text = people.client("bob").get(url).text
-        assert "3.00 EUR of 4.00 EUR · 75 %" in text and "USD" not in without_random_words(text)
+        assert "3.00 EUR of 4.00 EUR · 75 %" in text and "USD" not in strip_random_words(text)
     dms(budget, "remove", "bob")
     assert Budget.objects.get().identity.name == "alice"
 
@@ -237,7 +237,7 @@ def measured(costs):
 def charge_a_sweep(site, begin, count):
     """Store a cent for each of so many jobs of seven people. `bulk_create` is slow for 100,000."""
     # The id of a deployment has 64 characters: these 58, and up to six digits of `n`.
-    first = charged(site.did, begin, 36, subject=secrets.token_hex(29))
+    first = make_charged_span(site.did, begin, 36, subject=secrets.token_hex(29))
     first.save()
     columns = [f'"{field.column}"' for field in Charge._meta.concrete_fields if not field.primary_key]
     differing = {
@@ -265,7 +265,7 @@ def test_large_monthly_statement_has_bounded_queries_and_memory(people, lab, man
     begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
     for count in (100, many):
         Peer.objects.all().delete()
-        site = Partner(people.node)
+        site = PartnerSite(people.node)
         charge_a_sweep(site, begin, count)
         asked = {"month": f"{begin:%Y-%m}", "site": site.did, "by": "deployment", "as": form}
         browser.get("/costs/")

@@ -18,8 +18,8 @@ from deployments.pages.form.rules import Fit
 from deployments.spec.template.rules import DATASETS, FOLDER, extract_template_values, render_template
 from node.models import Node, Volume
 from node.outside import OUTSIDE
-from tests.unit.dmsweb.pages.test_pages_control import submit, tree
-from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields, main_of
+from tests.unit.dmsweb.pages.test_pages_control import make_service_ensemble, submit_service
+from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, get_main_allocation, make_form_data
 
 pytestmark = pytest.mark.slow
 
@@ -47,9 +47,9 @@ def add_dataset(people, name, owner="bob", state="ready", **audience):
 
 
 def test_form_promises_waiting_only_while_the_box_is_ticked(people, bob):
-    form = {"source": json.dumps(tree(1))}
+    form = {"source": json.dumps(make_service_ensemble(1))}
     assert 'name="queue"' not in bob.post(SUMMARY, form).text
-    submit(people, 2)
+    submit_service(people, 2)
     page = bob.post(SUMMARY, form)
     assert page.context["summary"].fit is Fit.WAITS
     assert TICKED_QUEUE.search(page.text) and "--queue" in page.context["command"]
@@ -59,8 +59,8 @@ def test_form_promises_waiting_only_while_the_box_is_ticked(people, bob):
 
 
 def test_deployment_that_failed_for_capacity_can_join_the_queue(people, bob):
-    submit(people, 2)
-    crowded_out, oversized = submit(people, 1), submit(people, 64)
+    submit_service(people, 2)
+    crowded_out, oversized = submit_service(people, 1), submit_service(people, 64)
     assert (crowded_out.status, oversized.status) == ("Failed", "Failed")
     assert QUEUE_BUTTON in bob.get(f"/deployments/{crowded_out.pk}/").text
     assert QUEUE_BUTTON not in bob.get(f"/deployments/{oversized.pk}/").text
@@ -106,7 +106,7 @@ def test_wrong_download_field_is_marked_and_nothing_is_created(bob, field, value
 
 def test_download_is_a_queued_task_behind_the_firewall_on_the_volumes_machine(people, bob):
     add_volume(people, "scans")
-    bob.post(NEW, fields() | {"secret-name": "S3", "secret-value": "id:secret key", "act": "secret"})
+    bob.post(NEW, make_form_data() | {"secret-name": "S3", "secret-value": "id:secret key", "act": "secret"})
     form = {
         "name": "scans",
         "source": "s3://bucket/${a}",
@@ -116,7 +116,12 @@ def test_download_is_a_queued_task_behind_the_firewall_on_the_volumes_machine(pe
     }
     assert "downloads into the volume <a" in bob.post(DOWNLOAD, form, follow=True).text
     task = Deployment.objects.get()
-    assert main_of(task).workload.cmd == ("fetch", "s3://bucket/${a}", "/volume/raw", "--include=*.csv")
+    assert get_main_allocation(task).workload.cmd == (
+        "fetch",
+        "s3://bucket/${a}",
+        "/volume/raw",
+        "--include=*.csv",
+    )
     ensemble = json.loads(task.source)
     assert (ensemble["egress"], ensemble["nodes"]["here"]["peer"]) == ("internet", people.node.peer_id)
     assert task.queue_wanted and '"FETCH_SECRET=${secret:S3}"' in task.source
@@ -143,7 +148,7 @@ def test_only_mountable_datasets_are_offered(people, bob):
 def test_chosen_mounts_are_deployed_and_return_with_deploy_again(people, bob):
     add_dataset(people, "scans")
     add_volume(people, "models")
-    form = fields(volumes="fresh:/fresh") | {
+    form = make_form_data(volumes="fresh:/fresh") | {
         "field-volumes-source": ["models", ""],
         "field-volumes-path": ["/my models", ""],
         "field-volumes-mode": ["ro", "rw"],
@@ -152,7 +157,7 @@ def test_chosen_mounts_are_deployed_and_return_with_deploy_again(people, bob):
     assert "the folder at which it is mounted" in bob.post(NEW, form).text
     bob.post(NEW, form | {f"field-{DATASETS}-path": "data"})
     deployment = Deployment.objects.get()
-    main = main_of(deployment)
+    main = get_main_allocation(deployment)
     assert [(mount.src, mount.mount_destination, mount.read_only) for mount in main.volumes] == [
         ("models", "/my models", True),
         ("fresh", "/fresh", False),
@@ -168,22 +173,25 @@ def test_after_offers_visible_jobs_and_arrays_and_mounts_their_results(people, b
         return {"after-source": [name, ""], "after-path": ["/in", ""]}
 
     people.deploy("charlie")
-    bob.post(NEW, fields(name="prepare", command="true", results="/out"))
+    bob.post(NEW, make_form_data(name="prepare", command="true", results="/out"))
     bob.post(
-        NEW, fields(name="sweep", command="true", results="/out") | after("prepare") | {"array-grid": "A=1,2"}
+        NEW,
+        make_form_data(name="sweep", command="true", results="/out")
+        | after("prepare")
+        | {"array-grid": "A=1,2"},
     )
     options = bob.get(NEW).context["after_picker"].options
     assert [(option.group, option.value) for option in options] == [("Jobs", "prepare"), ("Arrays", "sweep")]
-    bob.post(NEW, fields(name="merge", command="true") | after("sweep"))
+    bob.post(NEW, make_form_data(name="merge", command="true") | after("sweep"))
     merge = Deployment.objects.get(name="merge")
     assert merge.waits.values_list("after", "path").get() == (Array.objects.get().pk, "/in")
     assert bob.get(f"{NEW}?again={merge.pk}").context["after_picker"].rows[0] == MountRow("sweep", "/in")
-    assert "merge keeps no results" in bob.post(SUMMARY, fields() | after("merge")).text
+    assert "merge keeps no results" in bob.post(SUMMARY, make_form_data() | after("merge")).text
 
 
 @pytest.mark.parametrize("grid", [{}, {"array-grid": "A=1,2"}])
 def test_work_with_results_leads_to_a_form_that_mounts_them(bob, grid):
-    form = fields(name="prepare", command="true", results="/out") | grid
+    form = make_form_data(name="prepare", command="true", results="/out") | grid
     assert "<dt>Results</dt><dd>/out" in bob.post(SUMMARY, form).text
     link = re.search(r'href="([^"]+\?after=[^"]+)"', bob.post(NEW, form, follow=True).text)[1]
     assert bob.get(link).context["after_picker"].rows[0] == MountRow("prepare", "/in")
@@ -191,7 +199,7 @@ def test_work_with_results_leads_to_a_form_that_mounts_them(bob, grid):
 
 def test_unfinished_namesakes_are_offered_by_id(bob):
     for _ in range(2):
-        bob.post(NEW, fields(name="twin", command="true"))
+        bob.post(NEW, make_form_data(name="twin", command="true"))
     options = bob.get(NEW).context["after_picker"].options
     assert len(options) == 2
     assert {option.value for option in options} == set(Deployment.objects.values_list("pk", flat=True))

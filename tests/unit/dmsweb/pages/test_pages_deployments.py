@@ -16,12 +16,12 @@ from deployments.pages.examples import extract_leading_comment, load_examples
 from deployments.pages.rules.progress import build_launch_steps
 from deployments.services.timeline import record_timeline_event
 from node.models import Node
-from tests.support.rows import instance_row
-from tests.unit.deployments.world import GIB, allocation, ensemble
+from tests.support.rows import create_instance_row
+from tests.unit.deployments.world import GIB, make_allocation, make_ensemble
 
 pytestmark = pytest.mark.slow
 
-SOURCE = json.dumps(ensemble({"hello": allocation()}, metadata={"name": "from-the-editor"}))
+SOURCE = json.dumps(make_ensemble({"hello": make_allocation()}, metadata={"name": "from-the-editor"}))
 REASONS = [
     {
         "check": "gpu",
@@ -94,7 +94,7 @@ def test_list_query_count_is_constant(path, people):
         client.get(path)
     for number in range(12):
         made = people.deploy(("alice", "bob")[number % 2], status="Running")
-        instance_row(made, people.node, type="task", status="running")
+        create_instance_row(made, people.node, type="task", status="running")
     with CaptureQueriesContext(connection) as many:
         client.get(path)
     assert len(many) <= len(few) <= 28
@@ -121,7 +121,7 @@ def test_detail_query_count_is_constant(people, tab):
     path = f"/deployments/{deployment.pk}/{tab}"
 
     def add(number: int) -> None:
-        instance_row(deployment, people.node, f"here.a{number}", type="task")
+        create_instance_row(deployment, people.node, f"here.a{number}", type="task")
         DeploymentEvent.objects.create(deployment=deployment, kind="allocation", text="x")
 
     add(0)
@@ -253,7 +253,7 @@ def test_progress_steps_have_the_expected_states_and_durations(status, events, s
 
 def test_usage_is_shown_on_the_page_and_hidden_from_other_users(people):
     deployment = people.deploy("bob")
-    allocation = instance_row(
+    allocation = create_instance_row(
         deployment,
         people.node,
         status="running",
@@ -395,7 +395,7 @@ def test_new_version_keeps_the_name_when_run_beside_the_old_one(people):
 
 def test_a_refused_second_writer_can_be_replaced_on_the_page(people):
     volume = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
-    tree = ensemble({"db": allocation("service", volumes=[volume])}, metadata={"name": "shop"})
+    tree = make_ensemble({"db": make_allocation("service", volumes=[volume])}, metadata={"name": "shop"})
     bob, source = people.client("bob"), json.dumps(tree)
     assert bob.post("/deployments/new/", {"source": source}).status_code == 302
     refused = bob.post("/deployments/new/", {"source": source})

@@ -30,29 +30,29 @@ def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.Fixture
         Node.objects.update(executors={"docker": {"available": True}})
 
 
-def fields(template: str = "container", **values: str) -> dict[str, Any]:
+def make_form_data(template: str = "container", **values: str) -> dict[str, Any]:
     given = {
         f"field-{name}": value for name, value in (find_site_template(template).samples | values).items()
     }
     return {"mode": "form", "template": template, "size": "own", **given}
 
 
-def main_of(deployment: Deployment) -> Any:
+def get_main_allocation(deployment: Deployment) -> Any:
     return parse_ensemble(deployment.source).require_ensemble().allocations["main"]
 
 
 def test_form_deploys_its_field_values_and_ignores_the_source_text(people):
-    form = fields(name="mine", image="other:1", results="out", volumes="data:/data", cores="3")
+    form = make_form_data(name="mine", image="other:1", results="out", volumes="data:/data", cores="3")
     answer = people.client("bob").post(NEW, form | {"size": "small", "source": "stale: text"})
     made = Deployment.objects.get()
-    main = main_of(made)
+    main = get_main_allocation(made)
     assert (answer.status_code, made.name, main.workload.document()["image"]) == (302, "mine", "other:1")
     assert [(one.src, one.mount_destination) for one in main.volumes] == [("data", "/data")]
     assert 'results: ["out"]' in made.source and "cores: 1}" in made.source
 
 
 def test_a_wrong_field_gets_the_focus_and_the_others_keep_their_values(people):
-    answer = people.client("bob").post(NEW, fields(name="kept", variables="HOME"))
+    answer = people.client("bob").post(NEW, make_form_data(name="kept", variables="HOME"))
     page = answer.content.decode()
     assert answer.status_code == 400 and not Deployment.objects.exists()
     assert 'aria-invalid="true" autofocus' in page and 'value="kept"' in page
@@ -61,17 +61,17 @@ def test_a_wrong_field_gets_the_focus_and_the_others_keep_their_values(people):
 
 def test_secret_is_stored_from_the_form_and_never_echoed(people):
     bob, secret = people.client("bob"), {"secret-name": "data.token", "secret-value": VALUE}
-    stored = bob.post(NEW, fields() | secret | {"act": "secret"})
+    stored = bob.post(NEW, make_form_data() | secret | {"act": "secret"})
     assert stored.context["asked"].secrets == ("data.token",) and not Deployment.objects.exists()
-    again = bob.post(NEW, fields() | secret)
+    again = bob.post(NEW, make_form_data() | secret)
     assert again.status_code == 409 and b"a secret data.token already" in again.content
     assert VALUE.encode() not in stored.content + again.content
-    assert bob.post(NEW, fields() | {"secret": "data.token"}).status_code == 302
+    assert bob.post(NEW, make_form_data() | {"secret": "data.token"}).status_code == 302
     assert "data_token=${secret:data.token}" in Deployment.objects.get().source
 
 
 def test_deploy_takes_a_secret_that_was_typed_but_not_stored(people):
-    bob, form = people.client("bob"), fields("postgresql")
+    bob, form = people.client("bob"), make_form_data("postgresql")
     secret = {"secret-name": "DB", "secret-value": VALUE}
     assert bob.post(SUMMARY, form | secret).context["summary"].missing_secrets == ["POSTGRES_PASSWORD"]
     assert not Secret.objects.exists()
@@ -81,7 +81,7 @@ def test_deploy_takes_a_secret_that_was_typed_but_not_stored(people):
 
 def test_form_fields_and_source_text_convert_both_ways(people):
     bob = people.client("bob")
-    form = fields("jupyterlab", volume="mine", variables="A=1") | {"secret": "KEY", "size": "medium"}
+    form = make_form_data("jupyterlab", volume="mine", variables="A=1") | {"secret": "KEY", "size": "medium"}
     text = bob.post(NEW, form | {"act": "text"}).context["source"]
     back = bob.post(NEW, {"source": text, "act": "form"}).context["asked"]
     assert (back.template.name, back.size, back.secrets) == ("jupyterlab", "medium", ("KEY",))
@@ -93,10 +93,10 @@ def test_form_fields_and_source_text_convert_both_ways(people):
 
 def test_deploy_again_shows_the_fields_and_takes_their_name(people):
     bob = people.client("bob")
-    bob.post(NEW, fields(name="first"))
+    bob.post(NEW, make_form_data(name="first"))
     again = bob.get(f"{NEW}?again={Deployment.objects.get().pk}").context["asked"]
     assert (again.mode, again.values["name"]) == ("form", "first")
-    bob.post(NEW, fields(name="second") | {"running": "first"})
+    bob.post(NEW, make_form_data(name="second") | {"running": "first"})
     assert set(Deployment.objects.values_list("name", flat=True)) == {"first", "second"}
 
 
@@ -109,14 +109,17 @@ def test_placeholders_are_not_values_and_an_image_with_a_port_is_a_service(peopl
         {"image": "docker.io/library/nginx:1", "port": "80"},
         {"image": "alpine", "command": "ls"},
     ):
-        bob.post(NEW, fields(**values))
-    made = {one.name: (main_of(one).type, main_of(one).workload.cmd) for one in Deployment.objects.all()}
+        bob.post(NEW, make_form_data(**values))
+    made = {
+        one.name: (get_main_allocation(one).type, get_main_allocation(one).workload.cmd)
+        for one in Deployment.objects.all()
+    }
     assert made == {"nginx": ("service", ()), "alpine": ("task", ("ls",))}
 
 
 def test_summary_shows_machine_and_owner_without_own_price_and_reserves_nothing(people):
     Node.objects.update(price={"amount": "0", "currency": "EUR", "core": "0.10"})
-    answer = people.client("bob").post(SUMMARY, fields(cores="0.5", ram="0.25", disk="1"))
+    answer = people.client("bob").post(SUMMARY, make_form_data(cores="0.5", ram="0.25", disk="1"))
     summary, (place,) = answer.context["summary"], answer.context["places"]
     assert (summary.fit, summary.machines, summary.costs) == (Fit.NOW, [people.node.name], "")
     assert summary.owners == [(people.node.name, False)]
@@ -127,13 +130,13 @@ def test_summary_shows_machine_and_owner_without_own_price_and_reserves_nothing(
 
 
 def test_machine_choices_remain_while_a_field_is_invalid(people):
-    answer = people.client("bob").post(SUMMARY, fields(port="0", node=people.node.peer_id))
+    answer = people.client("bob").post(SUMMARY, make_form_data(port="0", node=people.node.peer_id))
     assert (answer.context["summary"].fit, answer.context["wrong"]) == (Fit.WRONG, "port")
     assert [one.peer_id for one in answer.context["places"]] == [people.node.peer_id]
 
 
 def test_form_of_a_removed_template_deploys_nothing(people):
-    answer = people.client("bob").post(NEW, fields() | {"template": "gone"}, follow=True)
+    answer = people.client("bob").post(NEW, make_form_data() | {"template": "gone"}, follow=True)
     assert b"no longer has the template" in answer.content and not Deployment.objects.exists()
 
 

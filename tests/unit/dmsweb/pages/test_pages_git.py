@@ -6,7 +6,7 @@ import pytest
 
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.spec.ensemble import parse_ensemble
-from tests.support.git_server import git, serving
+from tests.support.git_server import run_git, serve_repositories
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
@@ -29,8 +29,8 @@ def read(people, tmp_path, monkeypatch):
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(text)
         for words in (("init", "-q", "-b", "main"), ("add", "."), ("commit", "-qm", "Begin")):
-            git(folder, *words)
-        with serving(folder.parent) as url:
+            run_git(folder, *words)
+        with serve_repositories(folder.parent) as url:
             form = {"act": "git", "start": "git", "address": f"{url}/shop.git/.git"}
             return people.client("bob").post("/deployments/new/", form)
 

@@ -10,7 +10,7 @@ from django.utils.html import strip_tags
 from deployments.models import DeploymentEvent
 from dmsweb.accounts.roles import assign_role
 from dmsweb.pages.views import SHOWN
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ LISTS = ["/", "/deployments/"]
 @pytest.mark.parametrize("path", LISTS)
 def test_list_shows_no_internal_jargon_or_ids(people, path):
     for status in ("Committing", "Running", "Completed"):
-        instance_row(people.deploy(status=status), people.node, type="task", status="running")
+        create_instance_row(people.deploy(status=status), people.node, type="task", status="running")
     failed = people.deploy(status="Failed", reason="allocation here.hello ended with code 1")
     words = strip_tags(people.client("bob").get(path).text)
     assert "ended with code 1" in words
@@ -60,10 +60,10 @@ def test_home_counts_only_active_deployments(people):
 
 def test_row_shows_a_service_count_only_while_some_services_are_not_running(people):
     deployment = people.deploy(status="Running")
-    instance_row(deployment, people.node, "here.web", status="running")
+    create_instance_row(deployment, people.node, "here.web", status="running")
     client = people.client("bob")
     assert "1 of 1 running" not in client.get("/deployments/").text
-    instance_row(deployment, people.node, "here.db", status="failed")
+    create_instance_row(deployment, people.node, "here.db", status="failed")
     assert "1 of 2 running" in client.get("/deployments/").text
 
 
@@ -75,13 +75,13 @@ def test_live_list_fragment_keeps_its_node_subscription(people):
 @pytest.mark.parametrize("path", LISTS)
 def test_failure_reason_uses_the_plain_service_name(people, path):
     failed = people.deploy(status="Failed", reason="node1.web failed with exit code 3")
-    instance_row(failed, people.node, "node1.web", status="failed")
+    create_instance_row(failed, people.node, "node1.web", status="failed")
     assert ">web failed with exit code 3<" in people.client("bob").get(path).text
 
 
 def test_event_uses_the_plain_service_name_even_if_its_deployment_is_not_listed(people):
     oldest, *_ = [people.deploy(status="Running") for _ in range(SHOWN + 1)]
-    instance_row(oldest, people.node, "node1.web", status="running")
+    create_instance_row(oldest, people.node, "node1.web", status="running")
     DeploymentEvent.objects.create(deployment=oldest, kind="allocation", text="node1.web started")
     page = people.client("bob").get("/").text
     assert "<p>web started</p>" in page

@@ -14,25 +14,25 @@ from node.actors.invocation import invoke
 from node.models import Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture
-def guest(people, monkeypatch: pytest.MonkeyPatch) -> Orchestrator:
+def guest(people, monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     lab = world.make_owner("physics-lab")
     lab.kind = Identity.Kind.PEER
     lab.save()
-    found = Orchestrator(lab, people.node, world.ensemble({"fit": world.allocation("service")}))
+    found = FakeOrchestrator(lab, people.node, world.make_ensemble({"fit": world.make_allocation("service")}))
     found.run("fit")
     return found
 
 
 def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):
-    own = world.ensemble({"of-bob": world.allocation("service")})
-    deployment_advance(world.submit(people.node, people.identity("bob"), own).pk)
+    own = world.make_ensemble({"of-bob": world.make_allocation("service")})
+    deployment_advance(world.submit_ensemble(people.node, people.identity("bob"), own).pk)
     page = people.client("alice").get("/lending/").content.decode()
     assert 'aria-label="Stop fit of physics-lab"' in page
     assert "0.5 of 2 lent · 0.5 yours" in page
@@ -99,7 +99,7 @@ def test_only_team_managers_can_set_the_own_machines_rule_of_a_team(people):
 
 
 def test_rest_accepts_and_returns_the_allowed_machines(people):
-    asked = {"ensemble": world.ensemble({"one": world.allocation()}), "machines": "own"}
+    asked = {"ensemble": world.make_ensemble({"one": world.make_allocation()}), "machines": "own"}
     browser = people.client("bob")
     assert browser.post("/api/v1/deployments/", asked, content_type="application/json").status_code < 300
     assert (

@@ -13,7 +13,7 @@ from django.utils import timezone
 from node.models import Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services.outgoing import REVOKE
-from tests.unit.dmsweb.elsewhere import site_known
+from tests.unit.dmsweb.elsewhere import create_known_site
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ def said(people: Any, query: str = "", who: str = "alice") -> str:
 
 
 def test_undelivered_messages_of_all_sites_are_listed_with_abandoned_ones_first(people: Any) -> None:
-    lab, desk = site_known("lab"), site_known("<desk>")
+    lab, desk = create_known_site("lab"), create_known_site("<desk>")
     waits = kept(lab, 1, last_error="connection refused", attempts=3)
     gone = kept(desk, 2, behavior=REVOKE, state="undelivered", ended_at=timezone.now())
     page = said(people)
@@ -67,7 +67,7 @@ def test_undelivered_messages_of_all_sites_are_listed_with_abandoned_ones_first(
 
 
 def test_messages_are_hidden_without_permission_and_the_empty_page_is_explained(people: Any) -> None:
-    kept(site_known("zanzibar"), 1, last_error="secret words")
+    kept(create_known_site("zanzibar"), 1, last_error="secret words")
     page = said(people, who="bob")
     assert "secret words" not in page and "zanzibar" not in page
     assert "/dms/node/peers/list" in page
@@ -76,7 +76,7 @@ def test_messages_are_hidden_without_permission_and_the_empty_page_is_explained(
 
 
 def test_messages_can_be_resent_or_discarded_singly_or_by_page(people: Any) -> None:
-    lab = site_known("lab")
+    lab = create_known_site("lab")
     rows = [kept(lab, n, state="undelivered", ended_at=timezone.now()) for n in range(3)]
     client = people.client("alice")
     assert "Send these 3 again" in said(people)
@@ -94,7 +94,7 @@ def test_messages_can_be_resent_or_discarded_singly_or_by_page(people: Any) -> N
 
 
 def test_message_list_is_paginated_with_a_constant_query_count(people: Any) -> None:
-    sites = [site_known(f"lab{n}") for n in range(4)]
+    sites = [create_known_site(f"lab{n}") for n in range(4)]
     kept(sites[0], 0)
     said(people)
     with CaptureQueriesContext(connection) as few:

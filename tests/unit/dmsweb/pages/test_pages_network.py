@@ -10,7 +10,7 @@ from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from node.models import Peer
 from node.outside import OUTSIDE
-from tests.unit.node.host_seen import host_sees, seen_of, sites_make
+from tests.unit.node.host_seen import create_known_sites, install_fake_host, make_fake_host
 
 pytestmark = pytest.mark.slow
 
@@ -32,8 +32,8 @@ def row(page: str, peer: Peer) -> str:
 
 
 def test_table_shows_the_connection_state_of_each_site(people):
-    peers = sites_make(14)
-    with host_sees(seen_of(peers)):
+    peers = create_known_sites(14)
+    with install_fake_host(make_fake_host(peers)):
         page = said(people.client("alice").get("/peers/"))
     for text in ("Online", "it answered a probe", "since", "connected", "hello, status", "5.0", "1 ms"):
         assert text in row(page, peers[0]), text
@@ -48,13 +48,13 @@ def test_table_shows_the_connection_state_of_each_site(people):
 
 
 def test_table_names_the_site_that_reported_a_member_if_known(people):
-    peers = sites_make(2)
+    peers = create_known_sites(2)
     first, second = (decode_did_key(peer.did).peer_id() for peer in peers)
     stranger = PrivateKey.generate().public.peer_id()
-    host = seen_of(peers)
+    host = make_fake_host(peers)
     host.answers["members"][first]["evidence"] = f"{second} reports that it is there"
     host.answers["members"][second]["evidence"] = f"{stranger} reports that it is there"
-    with host_sees(host):
+    with install_fake_host(host):
         page = said(people.client("alice").get("/peers/"))
     assert "lab001 reports that it is there" in row(page, peers[0])
     assert f"{stranger} reports" in row(page, peers[1])
@@ -64,16 +64,16 @@ def test_table_names_the_site_that_reported_a_member_if_known(people):
     ("state", "found"), [("alive", 14), ("suspected", 2), ("gone", 2), ("left", 1), ("blocked", 1)]
 )
 def test_table_is_filtered_by_membership_state(people, state, found):
-    peers = sites_make(20)
+    peers = create_known_sites(20)
     Peer.objects.filter(pk=peers[9].pk).update(blocked_at=peers[9].last_seen_at)
-    with host_sees(seen_of(peers)):
+    with install_fake_host(make_fake_host(peers)):
         client = people.client("alice")
         assert said(client.get(f"/peers/?state={state}")).count('id="peer-') == found
         assert "Nothing matches" in said(client.get("/peers/?state=reachable"))
 
 
 def test_without_a_libp2p_host_the_table_uses_stored_state_and_explains_why(people, monkeypatch):
-    peers = sites_make(2)
+    peers = create_known_sites(2)
     Peer.objects.filter(pk=peers[1].pk).update(last_error="no way", last_error_at=peers[0].last_seen_at)
     monkeypatch.setenv("DMS_P2P", "off")
     client = people.client("alice")
@@ -87,8 +87,8 @@ def test_without_a_libp2p_host_the_table_uses_stored_state_and_explains_why(peop
 
 
 def test_the_page_of_a_site_explains_its_score(people):
-    peers = sites_make(14)
-    with host_sees(seen_of(peers)):
+    peers = create_known_sites(14)
+    with install_fake_host(make_fake_host(peers)):
         client = people.client("alice")
         page = said(client.get(f"/peers/{peers[10].pk}/"))
         good = said(client.get(f"/peers/{peers[0].pk}/"))
@@ -110,7 +110,7 @@ def test_hundreds_of_sites_cost_no_more_queries_than_ten(people):
 
     def asked(count: int) -> int:
         Peer.objects.all().delete()
-        with host_sees(seen_of(sites_make(count))):
+        with install_fake_host(make_fake_host(create_known_sites(count))):
             said(client.get("/peers/"))
             with CaptureQueriesContext(connection) as queries:
                 said(client.get("/peers/"))
@@ -125,11 +125,11 @@ def card(page: str) -> str:
 
 
 def test_other_sites_page_summarizes_the_network(people):
-    peers = sites_make(20)
+    peers = create_known_sites(20)
     stranger = peers[19]
-    host = seen_of(peers)
+    host = make_fake_host(peers)
     Peer.objects.filter(pk=stranger.pk).delete()
-    with host_sees(host):
+    with install_fake_host(host):
         page = card(said(people.client("alice").get("/peers/")))
         assert 'id="network"' not in said(people.client("bob").get("/peers/"))
     for text in (
@@ -151,11 +151,11 @@ def test_other_sites_page_summarizes_the_network(people):
 
 
 def test_banned_peer_is_shown_even_if_no_site_is_known(people):
-    (flooder,) = sites_make(11)[10:]
-    host = seen_of([*Peer.objects.order_by("pk")])
+    (flooder,) = create_known_sites(11)[10:]
+    host = make_fake_host([*Peer.objects.order_by("pk")])
     host.answers |= {"members": {}, "peers": {}}
     Peer.objects.all().delete()
-    with host_sees(host):
+    with install_fake_host(host):
         page = card(said(people.client("alice").get("/peers/")))
     assert decode_did_key(flooder.did).peer_id()[-6:] in page
     assert "its score is -2890" in page
@@ -168,10 +168,10 @@ def test_machines_page_explains_how_to_join_when_no_site_is_known(people, monkey
 
 
 def test_topology_data_has_the_sites_and_measured_links(people):
-    peers = sites_make(14)
+    peers = create_known_sites(14)
     Peer.objects.filter(pk=peers[8].pk).update(rtt_ms=None)
     client = people.client("alice")
-    with host_sees(seen_of(peers)):
+    with install_fake_host(make_fake_host(peers)):
         drawn = client.get("/peers/topology/sites/").json()
         page = said(client.get("/peers/topology/"))
         assert people.client("bob").get("/peers/topology/sites/").json()["sites"] == []

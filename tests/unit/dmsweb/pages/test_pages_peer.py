@@ -12,7 +12,7 @@ from django.utils import timezone
 from node.models import Outgoing, Peer, PeerEvent
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.other_site import Other
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +86,7 @@ def test_site_table_query_count_is_constant(people):
 
 
 def test_site_page_shows_history_and_pending_messages(people):
-    other = Other(name="<b>lab</b>")
+    other = FakeSite(name="<b>lab</b>")
     peer = upsert_peer(other.record(tls="a" * 64), Peer.Via.JOINED)
     now = timezone.now()
     for n in range(30):
@@ -137,7 +137,7 @@ def test_site_page_shows_history_and_pending_messages(people):
 
 
 def test_a_site_is_blocked_with_a_reason_and_unblocked(people):
-    peer = upsert_peer(Other(name="lab").record(), Peer.Via.JOINED)
+    peer = upsert_peer(FakeSite(name="lab").record(), Peer.Via.JOINED)
     client, path = people.client("alice"), f"/peers/{peer.pk}/"
     assert people.client("bob").post(f"{path}block/").status_code == 404
     client.post(f"{path}block/", {"reason": "it floods us"})

@@ -13,7 +13,7 @@ from node.models import Invitation, Peer
 from node.outside import OUTSIDE
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.other_site import Other
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = pytest.mark.slow
 
@@ -73,7 +73,7 @@ def test_join_landing_page_is_public_and_not_cached(people):
 
 
 def test_known_site_is_shown_and_can_be_removed(people):
-    other = Other(name="<b>lab</b>")
+    other = FakeSite(name="<b>lab</b>")
     upsert_peer(other.record(), Peer.Via.JOINED)
     Peer.objects.update(clock_offset_ms=15_000, last_error="no connection", last_error_at="2026-01-01T00:00Z")
     client = people.client("alice")

@@ -14,13 +14,13 @@ from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.support.random_words import without_random_words
-from tests.unit.deployments.world import allocation, ensemble, submit
+from tests.support.random_words import strip_random_words
+from tests.unit.deployments.world import make_allocation, make_ensemble, submit_ensemble
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LAB = {"amount": "0", "currency": "EUR", "core": "0.02", "memory": "0.04"}
 # Two times half a core and a quarter of a GiB.
-TREE = ensemble({"one": allocation("service"), "two": allocation("service")})
+TREE = make_ensemble({"one": make_allocation("service"), "two": make_allocation("service")})
 SUM = "0.04 EUR an hour"
 
 
@@ -40,7 +40,7 @@ def test_bid_and_plan_show_the_same_price_and_pages_show_none_for_own_machines(p
     assert plan["price"] == {"amounts": [amount], "unpriced": 0, "words": SUM}
     assert [item["price"] for item in plan["placements"]] == [amount]
     people.node.refresh_from_db()
-    deployment = submit(people.node, bob, TREE)
+    deployment = submit_ensemble(people.node, bob, TREE)
     deployment_advance(deployment.pk)
     (bid,) = Bid.objects.filter(request__deployment=deployment)
     assert bid.bid["Terms"]["Price"] == amount
@@ -48,7 +48,7 @@ def test_bid_and_plan_show_the_same_price_and_pages_show_none_for_own_machines(p
     assert SUM not in browser.get(f"/deployments/{deployment.pk}/").content.decode()
     assert browser.get(f"/api/v1/deployments/{deployment.pk}/").json()["price"] == plan["price"]
     form = {"source": json.dumps(TREE)}
-    assert "EUR" not in without_random_words(browser.post("/deployments/new/", form | {"plan": "1"}).text)
+    assert "EUR" not in strip_random_words(browser.post("/deployments/new/", form | {"plan": "1"}).text)
     assert "No charge" in browser.post("/deployments/new/summary/", form).content.decode()
 
 
@@ -72,7 +72,7 @@ def test_form_asks_for_confirmation_above_the_price_limit(people):
 @pytest.mark.parametrize(("price", "said"), [(LAB, f"it costs {SUM}"), ({}, f"it cost {SUM} the last time")])
 def test_restart_asks_for_confirmation_above_the_price_limit(people, price, said):
     people.node.refresh_from_db()
-    deployment = submit(people.node, people.identity("bob"), TREE)
+    deployment = submit_ensemble(people.node, people.identity("bob"), TREE)
     deployment_advance(deployment.pk)
     browser, page = people.client("bob"), f"/deployments/{deployment.pk}"
     browser.post(f"{page}/shutdown/")
@@ -91,7 +91,11 @@ def test_restart_asks_for_confirmation_above_the_price_limit(people, price, said
 def test_queued_deployment_also_asks_for_price_confirmation(people):
     people.client("bob").post("/account/price/", {"limit": "5 EUR"})
     full = {"cpu": {"cores": 2}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    submit(people.node, people.identity("bob"), ensemble({"full": allocation("service", resources=full)}))
+    submit_ensemble(
+        people.node,
+        people.identity("bob"),
+        make_ensemble({"full": make_allocation("service", resources=full)}),
+    )
     deployment_advance(Deployment.objects.get().pk)
     path = "/dms/node/deployment/price"
     answer = invoke(

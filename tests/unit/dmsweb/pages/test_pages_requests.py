@@ -19,8 +19,8 @@ from deployments.placement.bids.selectors import derive_bid_outcome
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
 from node.models import Node, Peer
 from node.outside import OUTSIDE
-from tests.unit.deployments.world import allocation, ensemble, parse_or_refuse
-from tests.unit.dmsweb.elsewhere import site_known
+from tests.unit.deployments.world import make_allocation, make_ensemble, parse_or_refuse
+from tests.unit.dmsweb.elsewhere import create_known_site
 
 pytestmark = pytest.mark.slow
 
@@ -32,16 +32,16 @@ def lab(people: Any, monkeypatch: pytest.MonkeyPatch) -> Peer:
     """Another site that may ask for bids."""
     monkeypatch.setattr(OUTSIDE, "probe", None)
     Node.objects.update(price={"amount": "0.50", "currency": "EUR"})
-    peer = site_known()
+    peer = create_known_site()
     Identity.objects.create(did=peer.did, kind=Identity.Kind.PEER, name="lab")
     return peer
 
 
 def ask(peer: Peer, ensemble_id: str, cores: int = 1, nonce: int = 1) -> BidRequest:
     """Have the site ask for one ensemble node with so many cores."""
-    one = allocation("service")
+    one = make_allocation("service")
     one["resources"]["cpu"]["cores"] = cores
-    requested = RequestedEnsemble.from_ensemble(parse_or_refuse(ensemble({"one": one}))[0])
+    requested = RequestedEnsemble.from_ensemble(parse_or_refuse(make_ensemble({"one": one}))[0])
     invoker = Identity.objects.get(did=peer.did)
     respond_to_bid_request(invoker, requested.document(ensemble_id, nonce), timezone.now())
     return BidRequest.objects.latest("pk")

@@ -31,18 +31,18 @@ from deployments.pages.rules.graph import Curve, GraphEdge, Vertex, VertexAlloca
 from deployments.remote.selectors import list_running_jobs
 from node.models import ShownToken
 from tests.unit.deployments.world import GIB
-from tests.unit.dmsweb.elsewhere import Spread, node_of, site_known
+from tests.unit.dmsweb.elsewhere import SpreadDeployment, create_known_site, create_remote_node
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def spread(people: Any) -> Spread:
+def spread(people: Any) -> SpreadDeployment:
     """A deployment over two sites."""
-    return Spread(people)
+    return SpreadDeployment(people)
 
 
-def page_of(spread: Spread, query: str = "", name: str = "bob", tab: str = "details/") -> str:
+def page_of(spread: SpreadDeployment, query: str = "", name: str = "bob", tab: str = "details/") -> str:
     answer = spread.people.client(name).get(f"/deployments/{spread.deployment.pk}/{tab}{query}")
     assert answer.status_code == 200
     return str(answer.content.decode())
@@ -55,7 +55,7 @@ def section(page: str, key: str) -> str:
     return " ".join(unescape(re.sub(r"<[^>]*>", " ", found[0])).split())
 
 
-def test_latest_bidding_round_shows_bidders_costs_and_reasons(spread: Spread) -> None:
+def test_latest_bidding_round_shows_bidders_costs_and_reasons(spread: SpreadDeployment) -> None:
     words = section(page_of(spread), "bids")
     for text in (
         "round 2", "round 1", "rack-7 lab", "0.85", "rtt 0.25", "balance 0.10", "the least cost of 2 bids", "Chosen",
@@ -70,7 +70,7 @@ def test_latest_bidding_round_shows_bidders_costs_and_reasons(spread: Spread) ->
     assert "the least cost of 2 bids" in section(page_of(spread, "?round=nonsense"), "bids")
 
 
-def test_remote_part_is_shown_with_its_errors(spread: Spread) -> None:
+def test_remote_part_is_shown_with_its_errors(spread: SpreadDeployment) -> None:
     words = section(page_of(spread), "parts")
     for text in ("lab", "round 2", "back", "In use", "no route to it", "3 tries without an answer"):
         assert text in words
@@ -80,7 +80,7 @@ def test_remote_part_is_shown_with_its_errors(spread: Spread) -> None:
     assert "Not answering" in section(page, "ensemble")
 
 
-def test_ensemble_is_shown_as_a_graph_and_as_tables(spread: Spread) -> None:
+def test_ensemble_is_shown_as_a_graph_and_as_tables(spread: SpreadDeployment) -> None:
     page = page_of(spread)
     words = section(page, "ensemble")
     assert "2 nodes, 1 edge" in words
@@ -91,34 +91,36 @@ def test_ensemble_is_shown_as_a_graph_and_as_tables(spread: Spread) -> None:
     assert "style=" not in page
 
 
-def test_nodes_of_other_sites_are_not_linked(spread: Spread) -> None:
+def test_nodes_of_other_sites_are_not_linked(spread: SpreadDeployment) -> None:
     for page in (page_of(spread), page_of(spread, tab="")):
         assert f"/nodes/{spread.node.pk}/" not in page
         assert f"/nodes/{spread.people.node.pk}/" in page
     assert "stops 2 services on 2 machines of 1 other site" in page.lower()
 
 
-def test_query_count_does_not_grow_with_the_number_of_sites(spread: Spread) -> None:
+def test_query_count_does_not_grow_with_the_number_of_sites(spread: SpreadDeployment) -> None:
     page_of(spread)
     with CaptureQueriesContext(connection) as few:
         page_of(spread)
     for number in range(10):
-        peer = site_known(f"lab{number}")
-        spread.bid(spread.request, node_of(peer, f"n{number}"), "back", "lost", why={"message": "dearer"})
+        peer = create_known_site(f"lab{number}")
+        spread.bid(
+            spread.request, create_remote_node(peer, f"n{number}"), "back", "lost", why={"message": "dearer"}
+        )
         Part.objects.create(deployment=spread.deployment, site=peer.did, epoch=2)
     with CaptureQueriesContext(connection) as many:
         page_of(spread)
     assert len(many) <= len(few)
 
 
-def test_provider_page_lists_only_local_allocations(spread: Spread) -> None:
+def test_provider_page_lists_only_local_allocations(spread: SpreadDeployment) -> None:
     page = spread.people.client("alice").get("/jobs/").content.decode()
     assert "web (" in page
     assert "db (" not in page
 
 
 @pytest.fixture
-def job(spread: Spread) -> Deployment:
+def job(spread: SpreadDeployment) -> Deployment:
     """The same deployment, as if the other site orchestrated it."""
     Deployment.objects.filter(pk=spread.deployment.pk).update(site=spread.peer.did)
     Job.objects.create(
@@ -135,7 +137,9 @@ def job(spread: Spread) -> Deployment:
     return Deployment.objects.get(pk=spread.deployment.pk)
 
 
-def test_job_page_shows_its_origin_site_and_committed_resources(spread: Spread, job: Deployment) -> None:
+def test_job_page_shows_its_origin_site_and_committed_resources(
+    spread: SpreadDeployment, job: Deployment
+) -> None:
     page = page_of(spread, name="alice")
     words = section(page, "job")
     for text in (
@@ -151,7 +155,7 @@ def test_job_page_shows_its_origin_site_and_committed_resources(spread: Spread, 
     assert "job of lab" in spread.people.client("alice").get("/jobs/").content.decode()
 
 
-def test_provider_cannot_redeploy_a_job_of_another_site(spread: Spread) -> None:
+def test_provider_cannot_redeploy_a_job_of_another_site(spread: SpreadDeployment) -> None:
     again = f"/deployments/new/?again={spread.deployment.pk}"
     client = spread.people.client("alice")
     assert again in page_of(spread, name="alice")
@@ -162,7 +166,9 @@ def test_provider_cannot_redeploy_a_job_of_another_site(spread: Spread) -> None:
     assert client.get(again).status_code == 404
 
 
-def test_job_list_shows_the_token_that_authorizes_another_site(spread: Spread, job: Deployment) -> None:
+def test_job_list_shows_the_token_that_authorizes_another_site(
+    spread: SpreadDeployment, job: Deployment
+) -> None:
     owner = ensure_peer_identity(spread.peer.did)
     job.allocations.update(owner=owner)
     node = spread.people.node.identity
@@ -172,7 +178,9 @@ def test_job_list_shows_the_token_that_authorizes_another_site(spread: Spread, j
     assert listed.allowed and listed.by.startswith("token ")
 
 
-def test_job_authorized_by_a_token_chain_names_the_root_issuer(spread: Spread, job: Deployment) -> None:
+def test_job_authorized_by_a_token_chain_names_the_root_issuer(
+    spread: SpreadDeployment, job: Deployment
+) -> None:
     owner = ensure_peer_identity(spread.peer.did)
     key = PrivateKey.generate()
     organisation = ensure_peer_identity(encode_did_key(key.public), lambda _: "the institute")
@@ -188,8 +196,8 @@ def test_job_authorized_by_a_token_chain_names_the_root_issuer(spread: Spread, j
     assert list_running_jobs(spread.people.identity("alice"))[0].by == "no valid token"
 
 
-def test_sites_with_the_same_name_get_a_did_suffix_on_every_page(spread: Spread) -> None:
-    other = site_known()
+def test_sites_with_the_same_name_get_a_did_suffix_on_every_page(spread: SpreadDeployment) -> None:
+    other = create_known_site()
     words = page_of(spread)
     for key in ("bids", "parts", "ensemble", "instances"):
         assert f"(…{spread.peer.did[-6:]})" in section(words, key), key
@@ -199,7 +207,7 @@ def test_sites_with_the_same_name_get_a_did_suffix_on_every_page(spread: Spread)
     assert f"rack-7 of lab (…{spread.peer.did[-6:]})" in listed
 
 
-def test_lists_show_the_location_and_origin_site_of_a_job(spread: Spread, job: Deployment) -> None:
+def test_lists_show_the_location_and_origin_site_of_a_job(spread: SpreadDeployment, job: Deployment) -> None:
     spread.people.deploy("alice")
     client = spread.people.client("alice")
     page = client.get("/deployments/").content.decode()
@@ -213,7 +221,7 @@ def test_lists_show_the_location_and_origin_site_of_a_job(spread: Spread, job: D
     assert [item["job_of"] for item in found] == ["lab"]
 
 
-def test_a_spread_deployment_is_listed_with_its_nodes(spread: Spread) -> None:
+def test_a_spread_deployment_is_listed_with_its_nodes(spread: SpreadDeployment) -> None:
     (row,) = spread.people.client("bob").get("/deployments/").context["listing"].rows
     assert row.where == f"{spread.people.node.name}, rack-7 of lab · 2 of 2 running"
 
@@ -288,7 +296,7 @@ def test_twenty_nodes_and_their_edges_do_not_overlap(columns: int, seed: int) ->
     }
 
 
-def test_site_names_are_links_only_for_users_who_may_open_them(spread: Spread) -> None:
+def test_site_names_are_links_only_for_users_who_may_open_them(spread: SpreadDeployment) -> None:
     for name, offered in (("alice", True), ("bob", False)):
         page = page_of(spread, name=name)
         assert (f"/peers/{spread.peer.pk}/" in page) is offered
@@ -297,10 +305,14 @@ def test_site_names_are_links_only_for_users_who_may_open_them(spread: Spread) -
         assert (reached == 200) is offered
 
 
-def test_bids_are_paginated_and_filtered_while_the_graph_uses_all_of_them(spread: Spread) -> None:
+def test_bids_are_paginated_and_filtered_while_the_graph_uses_all_of_them(spread: SpreadDeployment) -> None:
     for number in range(60):
         spread.bid(
-            spread.request, node_of(spread.peer, f"n{number:02}"), "aaa", "lost", why={"message": "dearer"}
+            spread.request,
+            create_remote_node(spread.peer, f"n{number:02}"),
+            "aaa",
+            "lost",
+            why={"message": "dearer"},
         )
     first = page_of(spread)
     assert first.count('<tr id="bid-') == 25
@@ -312,8 +324,8 @@ def test_bids_are_paginated_and_filtered_while_the_graph_uses_all_of_them(spread
     assert "the least cost of 2 bids" in won and "dearer" not in won
 
 
-def test_offer_from_a_round_that_placed_nothing_is_shown_as_not_chosen(spread: Spread) -> None:
-    spread.bid(spread.request, node_of(spread.peer, "late"), "back", "offered")
+def test_offer_from_a_round_that_placed_nothing_is_shown_as_not_chosen(spread: SpreadDeployment) -> None:
+    spread.bid(spread.request, create_remote_node(spread.peer, "late"), "back", "offered")
     assert "placed nothing" not in section(page_of(spread), "bids")
     spread.request.decided = True
     spread.request.save(update_fields=["decided"])
@@ -321,7 +333,7 @@ def test_offer_from_a_round_that_placed_nothing_is_shown_as_not_chosen(spread: S
     assert "Not chosen this bidding round placed nothing" in words
 
 
-def test_unplaced_deployment_has_no_usage_or_log_panel(spread: Spread) -> None:
+def test_unplaced_deployment_has_no_usage_or_log_panel(spread: SpreadDeployment) -> None:
     assert 'id="stats"' in page_of(spread, tab="usage/") and "dms/log.js" in page_of(spread, tab="logs/")
     spread.deployment.allocations.all().delete()
     Deployment.objects.filter(pk=spread.deployment.pk).update(status="Failed")
@@ -329,7 +341,7 @@ def test_unplaced_deployment_has_no_usage_or_log_panel(spread: Spread) -> None:
     assert 'id="stats"' not in page and 'id="log"' not in page and "dms/log.js" not in page
 
 
-def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: Spread) -> None:
+def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: SpreadDeployment) -> None:
     client = spread.people.client("bob")
     assert "Not answering" not in page_of(spread) + client.get("/deployments/").content.decode()
     Part.objects.update(lost_at=timezone.now())
@@ -347,7 +359,7 @@ def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: Spread) -> 
     assert "Not answering" not in page_of(spread)
 
 
-def test_large_ensemble_graph_scrolls_and_long_ids_are_shortened(spread: Spread) -> None:
+def test_large_ensemble_graph_scrolls_and_long_ids_are_shortened(spread: SpreadDeployment) -> None:
     peer_id = "12D3KooWMZuwA9iZck4W1jpbvQrRSe38NTrL4un57NuYfR9xsvfw"
     reason = {"check": "peer", "message": "pinned to another peer", "needed": peer_id, "available": "none"}
     Deployment.objects.filter(pk=spread.deployment.pk).update(reasons=[reason], status="Failed")

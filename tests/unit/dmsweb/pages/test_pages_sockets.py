@@ -14,8 +14,8 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live
-from tests.support.rows import instance_row
-from tests.unit.dmsweb.moved import move
+from tests.support.rows import create_instance_row
+from tests.unit.dmsweb.moved import create_moved_deployment
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -156,7 +156,7 @@ class Log:
 
 def allocate(people, name="bob"):
     made = people.deploy(name)
-    return instance_row(made, people.node, type="task")
+    return create_instance_row(made, people.node, type="task")
 
 
 async def everything(communicator):
@@ -180,7 +180,7 @@ async def test_a_log_is_followed_to_its_end(people, clients, monkeypatch):
 
 async def test_allocation_id_in_a_log_url_resolves_to_the_current_instance(people, clients, monkeypatch):
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
-    moved, source = await sync_to_async(move)(people), Log(b"one\n")
+    moved, source = await sync_to_async(create_moved_deployment)(people), Log(b"one\n")
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     for name, row in ((moved.id, moved.new), (f"{moved.id}~1", moved.old)):
         communicator = socket(clients["bob"], f"/ws/logs/{name}/")

@@ -35,9 +35,9 @@ def named(people, name, owner="bob", **values):
     return row
 
 
-def running(people, kind="service", **more):
-    tree = world.ensemble({"web": world.allocation(kind, **more)}, metadata={"name": "shop"})
-    row = world.submit(people.node, people.identity("bob"), tree)
+def start_deployment(people, kind="service", **more):
+    tree = world.make_ensemble({"web": world.make_allocation(kind, **more)}, metadata={"name": "shop"})
+    row = world.submit_ensemble(people.node, people.identity("bob"), tree)
     deployment_advance(row.pk)
     for one in row.allocations.all():
         world.started(one)
@@ -45,8 +45,8 @@ def running(people, kind="service", **more):
     return row
 
 
-def ended(row, cause, *code):
-    world.ended(row.allocations.get(), cause, *code)
+def end_deployment(row, cause, *code):
+    world.report_ended(row.allocations.get(), cause, *code)
     deployment_advance(row.pk)
 
 
@@ -57,28 +57,28 @@ def opened(people, path, who="bob"):
     return (answer.redirect_chain or [(path,)])[-1][0], answer.context["it"].pk
 
 
-def main_of(people, row, tab=""):
+def extract_main(people, row, tab=""):
     page = people.client("bob").get(f"/deployments/{row.pk}/{tab}").content.decode()
     return re.sub(r"<dialog.*?</dialog>", "", page[page.index("<main") : page.index("</main>")], flags=re.S)
 
 
-def words_of(html):
+def extract_text(html):
     return " ".join(unescape(re.sub(r"<[^>]*>", " ", html)).split())
 
 
 def primary(people, row, tab=""):
-    found = re.findall(r'<(a|button) class="btn btn-primary"[^>]*>(.*?)</\1>', main_of(people, row, tab))
-    return [words_of(inner) for _, inner in found]
+    found = re.findall(r'<(a|button) class="btn btn-primary"[^>]*>(.*?)</\1>', extract_main(people, row, tab))
+    return [extract_text(inner) for _, inner in found]
 
 
 @pytest.mark.parametrize("tail", ["", "logs/?of=web", "terminal/web/", "versions/", "change/", "details/"])
 def test_id_url_redirects_a_browser_to_the_name_url(people, tail):
-    row = running(people)
+    row = start_deployment(people)
     assert opened(people, f"/deployments/{row.pk}/{tail}") == (f"/deployments/bob/shop/{tail}", row.pk)
 
 
 def test_name_or_id_prefix_redirects_to_the_requested_tab(people):
-    row = running(people)
+    row = start_deployment(people)
     for key in ("shop", row.pk[:8]):
         assert opened(people, f"/deployments/{key}/usage/") == ("/deployments/bob/shop/usage/", row.pk)
 
@@ -134,7 +134,7 @@ def test_shared_deployment_url_includes_its_owner_when_names_collide(people):
 
 @pytest.mark.parametrize("tail", ["", "settings/", "change/", "rollback/1/", "terminal/web/"])
 def test_forms_and_live_updates_on_a_name_url_use_the_id(people, tail):
-    row = running(people)
+    row = start_deployment(people)
     client = people.client("bob")
     page = client.get(f"/deployments/bob/shop/{tail}").content.decode()
     main = page[page.index("<main") : page.index("</main>")]
@@ -147,15 +147,15 @@ def test_forms_and_live_updates_on_a_name_url_use_the_id(people, tail):
 
 
 def test_terminal_tab_opens_a_running_replica_or_explains_that_none_runs(people):
-    row = running(people)
+    row = start_deployment(people)
     assert opened(people, "/deployments/bob/shop/terminal/")[0] == "/deployments/bob/shop/terminal/web/"
-    ended(row, "exit_code", 1)
-    assert "Nothing runs now" in main_of(people, row, "terminal/")
-    assert "There are no files to show" in main_of(people, row, "files/")
+    end_deployment(row, "exit_code", 1)
+    assert "Nothing runs now" in extract_main(people, row, "terminal/")
+    assert "There are no files to show" in extract_main(people, row, "files/")
 
 
 def test_web_service_shows_an_open_button_and_its_url(people, monkeypatch):
-    row = running(people)
+    row = start_deployment(people)
     assert primary(people, row) == []
     ports = {row.allocations.get().pk: [80, 81]}
     monkeypatch.setattr("deployments.pages.detail.PROBES.list_http_ports", lambda rows, asleep: ports)
@@ -169,57 +169,61 @@ def test_web_service_shows_an_open_button_and_its_url(people, monkeypatch):
     [("exit_code", "Read the log"), ("oom_killed", "Give it more memory"), ("killed", "Start")],
 )
 def test_failed_deployment_offers_the_fix_for_its_cause_as_primary_action(people, cause, remedy):
-    row = running(people)
-    ended(row, cause, 1)
+    row = start_deployment(people)
+    end_deployment(row, cause, 1)
     assert primary(people, row) == [remedy]
 
 
 def test_stopped_deployment_offers_start_as_primary_action(people):
-    row = running(people)
+    row = start_deployment(people)
     people.client("bob").post(f"/deployments/{row.pk}/shutdown/")
     deployment_advance(row.pk)
-    ended(row, "stopped")
+    end_deployment(row, "stopped")
     assert primary(people, row) == ["Start"]
 
 
 def test_finished_task_offers_its_results_as_primary_action(people):
-    row = running(people, "task")
-    ended(row, "completed")
+    row = start_deployment(people, "task")
+    end_deployment(row, "completed")
     assert primary(people, row) == ["Read the log"]
     record_timeline_event(
         row, EventKind.RESULTS, "left 1 file", allocation=row.allocations.get(), places=["/out/a.txt"]
     )
     assert primary(people, row) == ["Get results"]
     results = "/deployments/bob/shop/files/web/?path=%2Fout"
-    assert results in main_of(people, row)
+    assert results in extract_main(people, row)
     assert people.client("bob").get(f"/deployments/{row.pk}/files/").url == results
 
 
 def test_progress_steps_are_shown_only_during_startup(people):
     starting = people.deploy("bob")
     deployment_advance(starting.pk)
-    assert 'aria-current="step"' in main_of(people, starting)
-    assert 'aria-label="Steps"' not in main_of(people, running(people))
+    assert 'aria-current="step"' in extract_main(people, starting)
+    assert 'aria-label="Steps"' not in extract_main(people, start_deployment(people))
 
 
 def test_tabs_before_details_show_no_internal_jargon(people):
-    starting, row = people.deploy("bob"), running(people)
+    starting, row = people.deploy("bob"), start_deployment(people)
     deployment_advance(starting.pk)
-    pages = [main_of(people, row, tab) for tab in ("", "logs/", "usage/")] + [main_of(people, starting)]
-    ended(row, "oom_killed", 137)
-    for page in (*pages, main_of(people, row)):
-        assert not re.findall(r"(?i)ensemble|allocation|orchestrat|commit|\bbid|here\.|did:", words_of(page))
+    pages = [extract_main(people, row, tab) for tab in ("", "logs/", "usage/")] + [
+        extract_main(people, starting)
+    ]
+    end_deployment(row, "oom_killed", 137)
+    for page in (*pages, extract_main(people, row)):
+        assert not re.findall(
+            r"(?i)ensemble|allocation|orchestrat|commit|\bbid|here\.|did:", extract_text(page)
+        )
 
 
 def test_service_card_sums_replica_usage_against_the_limit(people):
-    row = running(people, replicas=2)
+    row = start_deployment(people, replicas=2)
     for one in row.allocations.all():
         for age_s in (60, 0):
             at = timezone.now() - timedelta(seconds=age_s)
             AllocationSample.objects.create(allocation=one, at=at, cpu_percent=20.0, ram_used_bytes=50 << 20)
-    page = main_of(people, row)
+    page = extract_main(people, row)
     assert (page.count("<article"), page.count("<polyline")) == (1, 2)
-    assert "Cores 0.4 of 1 " in words_of(page) and "Memory 100 MiB of 512 MiB" in words_of(page)
+    assert "Cores 0.4 of 1 " in extract_text(page) and "Memory 100 MiB of 512 MiB" in extract_text(page)
 
 
 def test_stale_reading_is_not_shown_as_current_usage():

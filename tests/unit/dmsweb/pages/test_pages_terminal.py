@@ -12,7 +12,7 @@ from capabilities.services import revoke_issued_token
 from deployments.access.exec.services import EXEC
 from deployments.models import Allocation
 from node.models import Node
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 @pytest.fixture
 def path(people):
     made = people.deploy("bob", status="Running")
-    instance_row(made, people.node, status="running")
+    create_instance_row(made, people.node, status="running")
     return "/deployments/bob/of-bob/terminal/hello/"
 
 

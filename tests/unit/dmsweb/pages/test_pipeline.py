@@ -8,7 +8,7 @@ from deployments.models import Wait
 from deployments.pages.pipeline import STEPS_MAX, load_pipeline
 from tests.unit.deployments.operations.array.batch import ask
 from tests.unit.dmsweb.pages.test_list_actions import submit_job
-from tests.unit.dmsweb.pages.test_pages_arrays import batch_of, executors_and_no_probe, page_of
+from tests.unit.dmsweb.pages.test_pages_arrays import create_array, executors_and_no_probe, get_array_url
 
 pytestmark = pytest.mark.slow
 
@@ -17,9 +17,9 @@ __all__ = ["executors_and_no_probe"]
 
 def test_every_step_shows_the_whole_pipeline(people):
     prepare = submit_job(people, "prepare")
-    sweep = batch_of(people, After=[{"Name": "prepare"}])
+    sweep = create_array(people, After=[{"Name": "prepare"}])
     merge = submit_job(people, "merge", "sweep", "prepare")
-    urls = [f"/deployments/{prepare}/", page_of(sweep), f"/deployments/{merge}/"]
+    urls = [f"/deployments/{prepare}/", get_array_url(sweep), f"/deployments/{merge}/"]
     for url in urls:
         page = people.client("bob").get(url, follow=True)
         assert [(step.name, step.state, step.after) for [step] in page.context["pipeline"].stages] == [

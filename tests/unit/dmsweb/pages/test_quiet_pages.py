@@ -16,7 +16,12 @@ from deployments.rules.failures import Cause, describe_allocation_failure
 from deployments.spec.translate import compose_fields, translate_compose
 from node.outside import OUTSIDE
 from tests.support.require import ROOT
-from tests.unit.dmsweb.pages.test_pages_tabs import ended, main_of, running, words_of
+from tests.unit.dmsweb.pages.test_pages_tabs import (
+    end_deployment,
+    extract_main,
+    extract_text,
+    start_deployment,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -30,9 +35,9 @@ def test_failure_descriptions_contain_the_word_failed_at_most_once():
 
 @pytest.mark.parametrize("cause", ["exit_code", "start_failed", "oom_killed"])
 def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
-    deployment = running(people, "task")
-    ended(deployment, cause, 3)
-    overview = words_of(main_of(people, deployment))
+    deployment = start_deployment(people, "task")
+    end_deployment(deployment, cause, 3)
+    overview = extract_text(extract_main(people, deployment))
     assert overview.lower().count("failed") == 2, overview
     assert "everything has started" not in overview
     page = people.client("bob").get(f"/deployments/{deployment.pk}/details/").context["page"]
@@ -52,12 +57,12 @@ def test_recurring_events_are_listed_again():
 
 
 def test_a_sleeping_service_shows_no_exit_code(people):
-    deployment, now = running(people), timezone.now()
+    deployment, now = start_deployment(people), timezone.now()
     deployment.allocations.update(
         status="terminated", reason="stopped", detail="stopped on request", exit_code=143
     )
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed", asleep_at=now, completed_at=now)
-    overview = words_of(main_of(people, deployment))
+    overview = extract_text(extract_main(people, deployment))
     assert "Sleeping" in overview
     assert "on request" not in overview and "exit code" not in overview
 

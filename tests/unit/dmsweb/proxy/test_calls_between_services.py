@@ -11,12 +11,12 @@ import pytest
 from asgiref.sync import sync_to_async
 
 from dmsweb.proxy.gate import format_visit_cookie_name
-from tests.e2e.browser import chromium
+from tests.e2e.browser import run_chromium
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import played, tree
-from tests.unit.deployments.updating import service as described
-from tests.unit.dmsweb.behind_open import OK, Service, site_before_a_service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
+from tests.unit.deployments.updating import make_service as described
+from tests.unit.deployments.updating import make_service_ensemble, run_until_settled
+from tests.unit.dmsweb.behind_open import OK, Service, run_site_with_service
+from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 FOR_ALL = b"HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: text/html\r\nContent-Length: 2\r\n\r\nok"
@@ -29,11 +29,13 @@ class Scene:
     """The services `web` and `api` of one deployment, and a second deployment of the same owner. Each has a link."""
 
     def __init__(self, people: Any, service: Service) -> None:
-        self.service, shop = service, Shop(people)
+        self.service, shop = service, PublishedService(people)
         shop.run(web=described(), api=described())
-        played(
-            world.submit(
-                people.node, people.identity("bob"), tree(web=described()) | {"metadata": {"name": "b"}}
+        run_until_settled(
+            world.submit_ensemble(
+                people.node,
+                people.identity("bob"),
+                make_service_ensemble(web=described()) | {"metadata": {"name": "b"}},
             )
         )
         self.origins, self.links = {}, {}
@@ -59,7 +61,7 @@ class Scene:
 
 @pytest.fixture
 async def scene(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
-    async with site_before_a_service(monkeypatch) as service:
+    async with run_site_with_service(monkeypatch) as service:
         service.answer = FOR_ALL
         yield await sync_to_async(Scene)(people, service)
 
@@ -100,7 +102,7 @@ async def test_browser_can_call_a_sibling_service_after_the_visitor_has_opened_i
     api = scene.origins["api"]
 
     def browse() -> list[str]:
-        with chromium() as browser:
+        with run_chromium() as browser:
             page, found = browser.new_page(), []
             for number, names in enumerate((["web"], ["api", "web"], ["other"])):
                 for name in names:

@@ -17,9 +17,9 @@ from django.test import Client
 from websockets.utils import accept_key
 
 from dmsweb.proxy.rules.responses import HEAD_MAX_BYTES, InvalidResponseError, ResponseParser
-from tests.unit.deployments.updating import service as described
-from tests.unit.dmsweb.behind_open import OK, Service, curl, site_before_a_service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
+from tests.unit.deployments.updating import make_service as described
+from tests.unit.dmsweb.behind_open import OK, Service, run_curl, run_site_with_service
+from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = pytest.mark.slow
 
@@ -117,8 +117,8 @@ def test_response_parsing_is_independent_of_chunk_boundaries() -> None:
 
 @pytest.fixture
 async def service(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Service]:
-    async with site_before_a_service(monkeypatch) as made:
-        await sync_to_async(Shop(people).run)(web=described())
+    async with run_site_with_service(monkeypatch) as made:
+        await sync_to_async(PublishedService(people).run)(web=described())
         yield made
 
 
@@ -130,27 +130,27 @@ def address(service: Service, target: str = "/") -> str:
 async def test_curl_gets_the_same_result_through_the_proxy_as_directly(service: Service) -> None:
     service.closes, shown = True, ("-w", " %{http_code} %header{x-a}")
     for name, service.answer in (CORRECT | ODD).items():
-        direct = await curl(*shown, f"http://127.0.0.1:{service.port}/")
+        direct = await run_curl(*shown, f"http://127.0.0.1:{service.port}/")
         assert direct[0] == 0, name
-        assert await curl(*shown, address(service)) == direct, name
+        assert await run_curl(*shown, address(service)) == direct, name
 
 
 @with_rows
 async def test_stray_bytes_on_an_idle_connection_reach_no_visitor(service: Service) -> None:
-    assert await curl(address(service), address(service)) == (0, b"okok")
+    assert await run_curl(address(service), address(service)) == (0, b"okok")
     (kept,) = service.writers
     kept.write(HEAD + b"Content-Length: 6\r\n\r\nforged")
     await asyncio.wait_for(kept.wait_closed(), 2)
-    assert await curl(address(service)) == (0, b"ok")
+    assert await run_curl(address(service)) == (0, b"ok")
 
 
 @with_rows
 async def test_content_length_named_in_connection_header_is_kept_and_connection_not_reused(
     service: Service,
 ) -> None:
-    assert await curl("-d", "hello", "-H", "Connection: content-length", address(service)) == (0, b"ok")
+    assert await run_curl("-d", "hello", "-H", "Connection: content-length", address(service)) == (0, b"ok")
     assert b"content-length: 5\r\n" in service.heard[0]
-    await curl(address(service))
+    await run_curl(address(service))
     assert len(service.writers) == 2
 
 
@@ -164,7 +164,7 @@ def shaken(head: bytes) -> bytes:
 @with_rows
 async def test_requests_and_websockets_keep_every_byte_of_path_and_query(service: Service) -> None:
     for target in TARGETS:
-        await curl(address(service, target))
+        await run_curl(address(service, target))
     service.answer, service.closes = shaken, True
     for target in TARGETS:
         reader, writer = await asyncio.open_connection("127.0.0.1", service.site_port)
@@ -190,8 +190,8 @@ async def test_the_login_keeps_every_byte_of_path_and_query(
         back = browser.post(login, {"username": "bob", "password": "a long password"})["Location"]
         return str(browser.get(back)["Location"])
 
-    await sync_to_async(Shop(people).ask)("publish", EnsembleID="shop", Port=80, Access="login")
-    _, to = await curl("-H", "Accept: text/html", "-w", "%header{location}", address(service, target))
+    await sync_to_async(PublishedService(people).ask)("publish", EnsembleID="shop", Port=80, Access="login")
+    _, to = await run_curl("-H", "Accept: text/html", "-w", "%header{location}", address(service, target))
     enter = await sync_to_async(through_the_login)(to.decode())
-    _, back = await curl("-w", "%header{location}", enter)
+    _, back = await run_curl("-w", "%header{location}", enter)
     assert back.decode() == (address(service, target) if target.startswith("//") else target)

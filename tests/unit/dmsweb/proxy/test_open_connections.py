@@ -41,11 +41,11 @@ from node.pages import live
 from node.peers import exclusions
 from node.volume.services import record_volume_mount
 from tests.support.require import ROOT
-from tests.unit.dmsweb import test_streams_door as of_sites
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
 from tests.unit.dmsweb.sockets.client import PATIENCE_S
-from tests.unit.dmsweb.test_share_matrix import TEAM, Things
-from tests.unit.test_layout import ROOMS
+from tests.unit.dmsweb.test_share_matrix import TEAM, ShareScene
+from tests.unit.dmsweb.test_streams_door import ask_allocation, create_guest_allocation
+from tests.unit.test_layout import SOURCE_PACKAGES
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 # Each connection: its kind, and the route or module that serves it.
@@ -76,7 +76,7 @@ TO_USE = OF_THE_SHARE - {"log socket", "followed log", "long log"}
 Way = tuple[Any, ...]
 
 
-class Site(Things):
+class Site(ShareScene):
     """Charlie, whose team may use bob's deployment. They have a token, and a login for services in the browser."""
 
     def __init__(self, people: Any) -> None:
@@ -317,9 +317,9 @@ def volume_ticket(people: Any, site: Identity) -> str:
 
 @pytest.mark.parametrize("how", ["grant ended", "blocked"])
 async def test_another_site_loses_its_connections_with_its_right(people: Any, often: None, how: str) -> None:
-    site, row = await sync_to_async(of_sites.provided)(people)
-    shell = await sync_to_async(of_sites.ask)(site, row, "exec", Command=["sh"])
-    port = await sync_to_async(of_sites.ask)(site, row, "open", Port=HTTP_PORT)
+    site, row = await sync_to_async(create_guest_allocation)(people)
+    shell = await sync_to_async(ask_allocation)(site, row, "exec", Command=["sh"])
+    port = await sync_to_async(ask_allocation)(site, row, "open", Port=HTTP_PORT)
     files = await sync_to_async(volume_ticket)(people, site)
     ways = {
         "volume": ("websocket", files, {}),
@@ -366,7 +366,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
 
 async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
     sockets = {str(one.pattern) for one in websocket_urlpatterns} - {""}
-    files = [path for room in ROOMS for path in (ROOT / room).rglob("*.py")]
+    files = [path for room in SOURCE_PACKAGES for path in (ROOT / room).rglob("*.py")]
     sources = {str(path.relative_to(ROOT)): path.read_text(encoding="utf-8") for path in files}
 
     def having(pattern: str) -> set[str]:

@@ -17,11 +17,11 @@ from deployments.models import Allocation, Deployment, WebAddress
 from deployments.operations.cleanup.removal import prune_old_deployments
 from dmsweb.accounts.roles import assign_role
 from node.actors.invocation import invoke
-from tests.unit.deployments.world import allocation, ensemble
+from tests.unit.deployments.world import make_allocation, make_ensemble
 
 pytestmark = pytest.mark.slow
 
-SOURCE = json.dumps(ensemble({"web": allocation("service")}, metadata={"name": "notebook"}))
+SOURCE = json.dumps(make_ensemble({"web": make_allocation("service")}, metadata={"name": "notebook"}))
 WORDS = "everybody can open port 80 of here.web without a login"
 
 

@@ -15,13 +15,14 @@ from django.utils import timezone
 from deployments.access.open.traffic import find_busy_instances, load_last_uses, summarize_traffic
 from deployments.engine.update.active_update import set_replica_counts
 from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
+from dmsweb.asgi import application
 from dmsweb.proxy import meter, metered_request, middleware
 from dmsweb.proxy.rules.use import PollDetector
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import played, service, tree
-from tests.unit.dmsweb.proxy.test_visits_of_copies import application, do, shop, visitor
+from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
+from tests.unit.dmsweb.proxy.test_visits_of_copies import make_visitor, run_sync, shop
 from tests.unit.dmsweb.sockets.client import Socket
 from workers.streams.connection import replicas
 
@@ -39,14 +40,14 @@ def quick_meter(monkeypatch):
 
 @pytest.fixture
 async def sleeper(shop):
-    await do(shop.run, root={"sleep_after": "30m"}, web=service(cores=1.5))
-    await do(fall_asleep, row=shop.row)
+    await run_sync(shop.run, root={"sleep_after": "30m"}, web=make_service(cores=1.5))
+    await run_sync(fall_asleep, row=shop.row)
     return shop
 
 
 async def until(holds):
     async with asyncio.timeout(30):
-        while not await do(holds):
+        while not await run_sync(holds):
             await asyncio.sleep(0.02)
 
 
@@ -59,31 +60,33 @@ def bearer(token):
 
 
 async def private(shop, **more):
-    await do(shop.ask, verb="publish", EnsembleID="shop", AllocationName="web", Port=80, Access="login")
+    await run_sync(shop.ask, verb="publish", EnsembleID="shop", AllocationName="web", Port=80, Access="login")
     return (
-        await do(shop.ask, verb="open/token/new", EnsembleID="shop", AllocationName="web", Port=80, **more)
+        await run_sync(
+            shop.ask, verb="open/token/new", EnsembleID="shop", AllocationName="web", Port=80, **more
+        )
     )["Token"]
 
 
 async def test_requests_are_held_up_to_a_limit_until_the_service_wakes(sleeper, monkeypatch):
     monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_held_max=3))
-    asking = [asyncio.create_task(visitor().post("/")) for _ in range(4)]
+    asking = [asyncio.create_task(make_visitor().post("/")) for _ in range(4)]
     refused = await next(asyncio.as_completed(asking))
     assert (refused.status_code, refused.headers["retry-after"]) == (503, "2")
     await until(is_woken)
-    await do(played, row=sleeper.row)
+    await run_sync(run_until_settled, row=sleeper.row)
     assert sorted(answer.status_code for answer in await asyncio.gather(*asking)) == [200, 200, 200, 503]
     assert await sleeper.row.events.filter(text="a visitor woke it").acount() == 1
 
 
 async def hold_six_requests(shop, first_share, **fields):
     """Wake a service with six slow requests, and return them once its first replica has its share."""
-    await do(shop.run, root={"sleep_after": "30m"}, web=service(**fields))
-    await do(fall_asleep, row=shop.row)
+    await run_sync(shop.run, root={"sleep_after": "30m"}, web=make_service(**fields))
+    await run_sync(fall_asleep, row=shop.row)
     port = replicas.get_service_port(shop.row.pk, "web", 80)
-    requests = [asyncio.create_task(visitor().get("/slow")) for _ in range(6)]
+    requests = [asyncio.create_task(make_visitor().get("/slow")) for _ in range(6)]
     await until(lambda: port.waiting == 6 and is_woken())
-    await do(played, row=shop.row)
+    await run_sync(run_until_settled, row=shop.row)
     await until(lambda: len(shop.heard) >= first_share and len(shop.heard) + port.waiting == 6)
     assert len(shop.heard) == first_share
     return requests
@@ -106,8 +109,8 @@ async def test_held_requests_spread_over_replicas_as_their_ports_open(shop):
 
 async def test_held_requests_wait_for_the_replicas_that_autoscaling_adds(shop):
     requests = await hold_six_requests(shop, 3, autoscale={"max": 4, "requests": 3})
-    await do(lambda: set_replica_counts(shop.row, {"web": 2}, timezone.now()))
-    await do(played, row=shop.row)
+    await run_sync(lambda: set_replica_counts(shop.row, {"web": 2}, timezone.now()))
+    await run_sync(run_until_settled, row=shop.row)
     assert await count_responses(shop, requests) == {"web-1": 3, "web-2": 3}
 
 
@@ -125,9 +128,9 @@ async def test_held_requests_do_not_wait_for_replicas_that_never_come(shop):
 
 
 async def test_replica_with_an_open_request_is_reported_as_busy(shop):
-    await do(shop.run, web=service(replicas=2))
+    await run_sync(shop.run, web=make_service(replicas=2))
     names = {row.pk: row.name async for row in Allocation.objects.all()}
-    request = asyncio.create_task(visitor().get("/slow"))
+    request = asyncio.create_task(make_visitor().get("/slow"))
     await until(lambda: find_busy_instances(names))
     (busy,) = find_busy_instances(names)
     assert await count_responses(shop, [request]) == {names[busy]: 1}
@@ -165,24 +168,24 @@ async def test_held_websocket_is_dropped_when_its_client_disconnects(sleeper):
 
 async def test_new_deployment_of_the_same_name_takes_no_tokens_from_a_sleeping_one(sleeper):
     await private(sleeper)
-    await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
-    given = tree(web=service()) | {"metadata": {"name": "shop"}}
-    namesake = await do(lambda: world.submit(sleeper.people.node, sleeper.row.owner, given))
+    await run_sync(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
+    given = make_service_ensemble(web=make_service()) | {"metadata": {"name": "shop"}}
+    namesake = await run_sync(lambda: world.submit_ensemble(sleeper.people.node, sleeper.row.owner, given))
     for model in (ServiceToken, WebAddress):
         assert not await model.objects.filter(deployment=namesake).aexists()
 
 
 async def test_starting_replica_gets_no_request_and_the_wait_times_out(sleeper, monkeypatch):
-    await do(sleeper.ask, verb="start", ID="shop")
-    await do(played, row=sleeper.row)
+    await run_sync(sleeper.ask, verb="start", ID="shop")
+    await run_sync(run_until_settled, row=sleeper.row)
     await Allocation.objects.aupdate(health="starting")
     monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_wake_s=0.5))
-    assert (await visitor().post("/")).text == "it has started, and gets ready\n"
+    assert (await make_visitor().post("/")).text == "it has started, and gets ready\n"
     assert not sleeper.heard
 
 
 async def test_a_browser_gets_a_page_with_the_progress(sleeper):
-    answer = await visitor().get("/", headers=PAGE)
+    answer = await make_visitor().get("/", headers=PAGE)
     assert answer.status_code == 503 and "It is waking up" in answer.text
     assert "It asks its machine for capacity." in answer.text
     await until(is_woken)
@@ -190,24 +193,24 @@ async def test_a_browser_gets_a_page_with_the_progress(sleeper):
 
 async def test_polls_health_checks_and_unauthorized_requests_do_not_wake_the_service(sleeper):
     for path, headers in (("/api/kernels", TAB), ("/health", {}), ("/health", {"accept": "text/html"})):
-        assert "sleeps" in (await visitor().get(path, headers=headers)).text
+        assert "sleeps" in (await make_visitor().get(path, headers=headers)).text
     await private(sleeper)
     middleware.GATE._kept.clear()
-    assert (await visitor().post("/")).status_code == 401
-    assert (await visitor().post("/", headers=bearer("dms_" + "0" * 64))).status_code == 401
-    assert not await do(is_woken)
+    assert (await make_visitor().post("/")).status_code == 401
+    assert (await make_visitor().post("/", headers=bearer("dms_" + "0" * 64))).status_code == 401
+    assert not await run_sync(is_woken)
 
 
 async def test_publishing_warns_that_any_visitor_can_wake_the_service(sleeper):
-    answer = await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
+    answer = await run_sync(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
     assert "any visitor can wake it" in answer["Warning"]
 
 
 async def test_repeated_polling_by_a_browser_tab_does_not_count_as_use(shop):
-    await do(shop.run, web=service())
+    await run_sync(shop.run, web=make_service())
 
     async def last_use_after(path, headers, method="GET"):
-        assert (await visitor().request(method, path, headers=headers)).is_success
+        assert (await make_visitor().request(method, path, headers=headers)).is_success
         await metered_request.METER._storing
         return load_last_uses([shop.row.pk])[shop.row.pk]
 
@@ -233,17 +236,17 @@ def test_idle_editor_messages_count_as_polling_but_typing_does_not():
 async def test_recording_use_adds_no_query_to_a_request(shop, monkeypatch):
     monkeypatch.setattr(meter, "INTERVAL_S", 10**9)
     monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_route_s=600))
-    await do(shop.run, root={"sleep_after": "30m"}, web=service())
-    await visitor().get("/")
+    await run_sync(shop.run, root={"sleep_after": "30m"}, web=make_service())
+    await make_visitor().get("/")
     queries, execute = [], CursorWrapper.execute
     monkeypatch.setattr(CursorWrapper, "execute", lambda *given: queries.append(given[1]) or execute(*given))
-    assert (await visitor().get("/")).is_success
+    assert (await make_visitor().get("/")).is_success
     assert not [query for query in queries if "deployments_" in query]
 
 
 async def test_request_goes_to_the_replica_with_the_fewest_open_requests(shop):
-    await do(shop.run, web=service(replicas=3))
-    program, headers = visitor(), bearer(await private(shop))
+    await run_sync(shop.run, web=make_service(replicas=3))
+    program, headers = make_visitor(), bearer(await private(shop))
     await program.get("/", headers=headers)
     asking = [asyncio.create_task(program.get("/slow", headers=headers)) for _ in range(8)]
     await until(lambda: len(shop.heard) == 9)
@@ -254,19 +257,21 @@ async def test_request_goes_to_the_replica_with_the_fewest_open_requests(shop):
 
 
 async def test_service_token_works_as_bearer_token_and_is_not_forwarded(shop):
-    await do(shop.run, web=service())
+    await run_sync(shop.run, web=make_service())
     token = await private(shop)
     for address in ("http://shop.localhost/", "http://127.0.0.1/api/v1/deployments/"):
-        assert (await visitor().get(address, headers=bearer(token) | {"x-api-key": token})).text == "web 1"
+        assert (
+            await make_visitor().get(address, headers=bearer(token) | {"x-api-key": token})
+        ).text == "web 1"
     assert not any(token in head for head in shop.heard)
 
 
 async def test_only_a_services_own_bearer_tokens_reach_it(shop):
-    await do(shop.run, web=service())
-    token = (await do(shop.ask, verb="open/token/new", EnsembleID="shop", Port=80))["Token"]
-    bob = await do(shop.people.identity, name="bob")
+    await run_sync(shop.run, web=make_service())
+    token = (await run_sync(shop.ask, verb="open/token/new", EnsembleID="shop", Port=80))["Token"]
+    bob = await run_sync(shop.people.identity, name="bob")
     of_api = (
-        await do(invoke, identity=bob, path="/dms/token/new", payload={"Name": "ci"}, source="rest")
+        await run_sync(invoke, identity=bob, path="/dms/token/new", payload={"Name": "ci"}, source="rest")
     ).wire()["Token"]
     for beside in ({}, {"x-dms-token": token}):
         for key, passes in (
@@ -276,20 +281,20 @@ async def test_only_a_services_own_bearer_tokens_reach_it(shop):
             (token, False),
             (token[:-3], False),
         ):
-            assert (await visitor().get("/", headers=bearer(key) | beside)).is_success
+            assert (await make_visitor().get("/", headers=bearer(key) | beside)).is_success
             assert (key in shop.heard[-1]) == passes
 
 
 async def test_requests_and_errors_count_for_their_service_and_token(shop):
-    await do(shop.run, web=service())
-    await visitor().get("/")
+    await run_sync(shop.run, web=make_service())
+    await make_visitor().get("/")
     token = await private(shop, Name="chat")
-    await visitor().get("/", headers=bearer(token))
+    await make_visitor().get("/", headers=bearer(token))
     shop.mute = {"web"}
-    await visitor().post("/", headers=bearer(token))
+    await make_visitor().post("/", headers=bearer(token))
     await until(lambda: sum(TrafficHour.objects.values_list("requests", flat=True)) == 3)
-    bob = await do(shop.people.identity, name="bob")
-    web = (await do(summarize_traffic, identity=bob, deployment=shop.row, now=timezone.now()))["web"]
+    bob = await run_sync(shop.people.identity, name="bob")
+    web = (await run_sync(summarize_traffic, identity=bob, deployment=shop.row, now=timezone.now()))["web"]
     assert {name: (sums.requests, sums.failed) for name, sums in web.callers.items()} == {
         "Without a token": (1, 0),
         f"chat ({token[:12]})": (2, 1),

@@ -8,13 +8,13 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from dmsweb.setup.worker_node import _get_or_create_node
-from tests.unit.dmsweb.elsewhere import node_of, site_known
+from tests.unit.dmsweb.elsewhere import create_known_site, create_remote_node
 
 pytestmark = pytest.mark.django_db
 
 
 def test_node_name_used_by_another_site_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    node_of(site_known(), "lab")
+    create_remote_node(create_known_site(), "lab")
     key = PrivateKey.generate()
     with pytest.raises(Refusal, match="the name lab is taken by a node of another site") as refused:
         _get_or_create_node(key, "lab", encode_did_key(key.public))

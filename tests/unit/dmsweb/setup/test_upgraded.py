@@ -24,10 +24,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 def home(tmp_path: Path) -> Home:
     """The home of a site with a node, and with a deployment that has two containers and a standby."""
     node = world.make_node()
-    container = world.allocation("service", executor="docker", execution={"type": "docker", "image": "x"})
-    document = world.ensemble({"a": container, "b": container})
+    container = world.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "x"}
+    )
+    document = world.make_ensemble({"a": container, "b": container})
     next(iter(document["nodes"].values()))["redundancy"] = 1
-    Deployment.objects.filter(pk=world.submit(node, world.make_owner(), document).pk).update(name="shop")
+    Deployment.objects.filter(pk=world.submit_ensemble(node, world.make_owner(), document).pk).update(
+        name="shop"
+    )
     found = Home(tmp_path)
     found.create()
     return found

@@ -21,7 +21,7 @@ from node.firewall.rules.egress import FirewallVerification
 from node.wake import format_node_queue
 from node.workers import delay
 from node.workers.locks import try_lock_file
-from tests.unit.dmsweb.generated import rows_of_every_kind, sealed
+from tests.unit.dmsweb.generated import block_outside_access, create_rows_of_every_kind
 from tests.unit.node.machines import make_node
 from workers.executors.base import ExecutorError
 from workers.network.firewall.firewall import FirewallFindings
@@ -48,8 +48,8 @@ def test_every_sweep_subject_belongs_to_a_beat_schedule_entry():
 
 
 def test_only_open_rows_wake_their_sweeps(people, tmp_path, django_assert_num_queries):
-    with sealed(tmp_path):
-        rows_of_every_kind(people)
+    with block_outside_access(tmp_path):
+        create_rows_of_every_kind(people)
     now, hour, alice = timezone.now(), timedelta(hours=1), people.identity("alice")
     deployment, other = work.Deployment.objects.earliest("pk"), make_node("other")
     work.Hook.objects.create(deployment=deployment, maker=alice).calls.create()

@@ -28,8 +28,9 @@ from node.peers.services.peers import list_advertised_addresses
 from node.selectors import get_own_site_name
 from node.site.rules import find_loopback_only_host
 from node.site.selectors import get_apps_domain, load_public_names
-from tests.support.services import free_port
-from tests.unit.dmsweb.accounts.test_oidc_login import identity_provider, log_in
+from tests.support.identity_provider import run_identity_provider
+from tests.support.services import find_free_port
+from tests.unit.dmsweb.accounts.test_oidc_login import log_in
 
 pytestmark = pytest.mark.slow
 
@@ -205,13 +206,13 @@ def test_the_stored_mail_server_is_tested_and_then_used(people, smtp):
     Client().post("/account/password/reset/", {"email": "bob@example.org"})
     assert ["From: lab@example.org" in letter for letter in smtp.letters] == [True, True]
     assert "/account/password/reset/key/" in smtp.letters[1]
-    assert saved(people, "mail", **smtp.fields | {"mail_port": free_port()}).level == "danger"
+    assert saved(people, "mail", **smtp.fields | {"mail_port": find_free_port()}).level == "danger"
     ask(people, mail_host="")
     assert send_mail("subject", "text", None, ["bob@example.org"]) == 0
 
 
 def test_people_log_in_through_the_stored_provider(people):
-    with identity_provider() as provider:
+    with run_identity_provider() as provider:
         provider.changed_claims = {"groups": ["staff"]}
         fields = {"login_client_id": provider.client, "login_name": "Acme", "login_groups": "staff=operator"}
         assert saved(people, "login", **fields, login_issuer=f"{provider.url}/other").level == "danger"
@@ -227,7 +228,7 @@ def test_people_log_in_through_the_stored_provider(people):
 
 def test_address_where_nothing_listens_fails_its_test(people, monkeypatch):
     monkeypatch.setenv("DMS_BIND", "127.0.0.1")
-    found = saved(people, "address", address=f"http://127.0.0.1:{free_port()}")
+    found = saved(people, "address", address=f"http://127.0.0.1:{find_free_port()}")
     assert (found.level, "listens only on 127.0.0.1" in found.remedy) == ("danger", True)
 
 

@@ -13,7 +13,7 @@ from dmsweb.sockets.endpoint_routes import HANDLE_PATH, serve_endpoint_request
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.services.hello import HELLO
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
-from tests.unit.node.doorway import Sender, house
+from tests.unit.node.doorway import Sender, create_local_site
 from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, format_known_sender
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -23,7 +23,7 @@ INVOKE_PATH = "/api/v1/actor/invoke"
 
 @pytest.fixture
 def site():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 

@@ -34,7 +34,7 @@ from dmsweb.asgi import application
 from dmsweb.pages.audit import describe_audit_entries
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from workers.streams import terminals
@@ -45,7 +45,7 @@ SSH = list(SshCommand("train").argv)
 HERE = (b"origin", b"http://localhost")
 
 
-class Played:
+class FakeTerminal:
     """A terminal whose output the test puts in, and that notes what it is told."""
 
     handle = "played"
@@ -79,7 +79,7 @@ class Played:
         self.output.put(None)
 
 
-class Source:
+class FakeTerminalSource:
     """A source of played terminals."""
 
     def __init__(self):
@@ -91,7 +91,7 @@ class Source:
     def open(self, allocation_id, command):
         if self.fault:
             raise self.fault
-        self.opened.append(SimpleNamespace(terminal=Played(), command=command))
+        self.opened.append(SimpleNamespace(terminal=FakeTerminal(), command=command))
         return self.opened[-1].terminal
 
     def runs(self, allocation_id):
@@ -103,7 +103,7 @@ class Source:
 
 @pytest.fixture
 def source(monkeypatch):
-    made = Source()
+    made = FakeTerminalSource()
     monkeypatch.setattr(WORKER_INTERFACES, "terminals", made)
     return made
 
@@ -119,9 +119,9 @@ def numbers(monkeypatch):
     return use
 
 
-def running(people, name="bob"):
+def create_running_instance(people, name="bob"):
     made = people.deploy(name, status="Running")
-    return instance_row(made, people.node, status="running", execution_id="x-1")
+    return create_instance_row(made, people.node, status="running", execution_id="x-1")
 
 
 def ask(people, allocation, name="bob", **payload):
@@ -139,7 +139,7 @@ def socket(path, *, client=None, token="", origin=HERE):
     return Socket(application, path, headers)
 
 
-async def heard(communicator):
+async def receive_message(communicator):
     """The next message: bytes, or a JSON document."""
     message = await communicator.receive_output(PATIENCE_S)
     if message["type"] == "websocket.close":
@@ -150,14 +150,14 @@ async def heard(communicator):
 @pytest.fixture
 async def session(people, source):
     """An allocation of bob's, and a way to open a socket with a fresh ticket as bob."""
-    allocation = await sync_to_async(running)(people)
+    allocation = await sync_to_async(create_running_instance)(people)
     client = await sync_to_async(people.client)("bob")
 
     async def begin(query="", **payload):
         answer = await sync_to_async(ask)(people, allocation, **payload)
         opened = socket(f"/ws/exec/{answer.ticket}/{query}", client=client)
         assert await opened.connect()
-        started = await heard(opened)
+        started = await receive_message(opened)
         assert started["started"]["allocation"] == "here.hello"
         return opened, source.opened[-1].terminal
 
@@ -172,7 +172,7 @@ def refusal_of(people, allocation, name, **payload):
 
 async def test_invalid_exec_requests_are_refused_with_specific_errors(people, source):
     def check():
-        allocation = running(people)
+        allocation = create_running_instance(people)
         assert refusal_of(people, allocation, "charlie").status == 404
         assert refusal_of(people, allocation, "bob", AllocationName="nope").status == 404
         assert refusal_of(people, allocation, "bob", Rows=0).code == "invalid_request"
@@ -192,7 +192,7 @@ async def test_invalid_exec_requests_are_refused_with_specific_errors(people, so
 async def test_exec_sessions_are_limited_per_user_and_site(people, source, numbers):
     def check():
         numbers(exec_sessions_per_user_max=2, exec_sessions_max=4)
-        mine, other = running(people), running(people, "charlie")
+        mine, other = create_running_instance(people), create_running_instance(people, "charlie")
         ask(people, mine)
         ask(people, mine)
         refusal = refusal_of(people, mine, "bob")
@@ -215,18 +215,18 @@ async def test_exec_ticket_works_once_before_expiry_and_only_for_its_owner(peopl
     for who, lets_in in ((charlie, False), (session.client, True), (session.client, False)):
         opened = socket(path, client=who)
         assert await opened.connect()
-        first = await heard(opened)
+        first = await receive_message(opened)
         if lets_in:
             assert "started" in first
             await opened.disconnect()
         else:
             assert first["error"]["type"].endswith("ticket_spent")
-            assert await heard(opened) == "closed"
+            assert await receive_message(opened) == "closed"
     late = await sync_to_async(ask)(people, session.allocation)
     await sync_to_async(ExecSession.objects.update)(expires_at=timezone.now())
     opened = socket(f"/ws/exec/{late.ticket}/", client=session.client)
     assert await opened.connect()
-    assert "error" in await heard(opened)
+    assert "error" in await receive_message(opened)
 
 
 @pytest.mark.parametrize("forever", [True, False])
@@ -238,10 +238,10 @@ async def test_api_token_opens_an_exec_socket_until_it_is_revoked(people, sessio
     answer = await sync_to_async(ask)(people, session.allocation)
     opened = socket(f"/ws/exec/{answer.ticket}/", token=token)
     assert await opened.connect()
-    assert "started" in await heard(opened)
+    assert "started" in await receive_message(opened)
     assert await opened.receive_nothing(0.3)
     await sync_to_async(ApiToken.objects.all().delete)()
-    assert (await heard(opened))["error"]["type"].endswith("logged_out")
+    assert (await receive_message(opened))["error"]["type"].endswith("logged_out")
 
 
 async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, session, source):
@@ -249,21 +249,21 @@ async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, ses
     command = source.opened[-1].command
     assert (command.argv, command.rows, command.columns) == (("sh", "-c", "echo 'a\nb'"), 30, 90)
     await opened.send_input({"type": "websocket.receive", "bytes": b"\x00\xffin"})
-    assert await heard(opened) == {"taken": 4}
+    assert await receive_message(opened) == {"taken": 4}
     await opened.send({"resize": [50, 132]})
     await opened.send({"signal": "INT"})
     await opened.send({"eof": True})
     played.output.put(("stdout", b"one"))
     played.output.put(("stderr", b"\xfe"))
     played.output.put(("stdout", b"two"))
-    said = [await heard(opened) for _ in range(5)]
+    said = [await receive_message(opened) for _ in range(5)]
     assert said == [b"one", {"stream": "stderr"}, b"\xfe", {"stream": "stdout"}, b"two"]
     await asyncio.to_thread(wait_for, lambda: len(played.told) == 4, what="all four")
     assert played.told[0] == b"\x00\xffin"
     assert set(played.told[1:]) == {(50, 132), "INT", "eof"}
     played.output.put(None)
-    assert await heard(opened) == {"exit": 3, "reason": ""}
-    assert await heard(opened) == "closed"
+    assert await receive_message(opened) == {"exit": 3, "reason": ""}
+    assert await receive_message(opened) == "closed"
 
     def rows():
         ended, asked = AuditEntry.objects.filter(path=EXEC)[:2]
@@ -294,7 +294,7 @@ async def test_variable_values_reach_the_command_but_not_the_audit_log(people, s
     opened, played = await session.begin(Command=words)
     assert source.opened[-1].command.argv == tuple(words)
     played.output.put(None)
-    assert await heard(opened) == {"exit": 3, "reason": ""}
+    assert await receive_message(opened) == {"exit": 3, "reason": ""}
 
     def rows():
         events = session.allocation.deployment.events.filter(kind="exec")
@@ -312,11 +312,11 @@ async def test_invalid_message_gets_a_warning_and_the_session_continues(session)
     nonsense: object
     for nonsense in ({}, [], {"resize": [0, 5]}, {"resize": "x"}, {"resize": [1]}):
         await opened.send(nonsense)
-        assert "warning" in await heard(opened), nonsense
+        assert "warning" in await receive_message(opened), nonsense
     await opened.send_input({"type": "websocket.receive", "text": "{"})
-    assert "warning" in await heard(opened)
+    assert "warning" in await receive_message(opened)
     played.output.put(None)
-    assert await heard(opened) == {"exit": 3, "reason": ""}
+    assert await receive_message(opened) == {"exit": 3, "reason": ""}
 
 
 async def test_output_pauses_until_the_browser_acknowledges_it(session):
@@ -324,14 +324,14 @@ async def test_output_pauses_until_the_browser_acknowledges_it(session):
     for _ in range(20):
         played.output.put(("stdout", b"x" * 1_000))
     for _ in range(5):
-        assert len(await heard(opened)) == 1_000
+        assert len(await receive_message(opened)) == 1_000
     # One piece is in hand, the rest waits outside.
     await asyncio.to_thread(wait_for, lambda: played.output.qsize() == 14, what="the piece in hand")
     assert await opened.receive_nothing(0.3)
     assert played.output.qsize() == 14
     await opened.send({"shown": 5_000})
     for _ in range(5):
-        assert len(await heard(opened)) == 1_000
+        assert len(await receive_message(opened)) == 1_000
     await opened.disconnect()
 
 
@@ -427,8 +427,8 @@ async def test_session_ends_when_its_login_or_right_ends(people, session, number
     numbers(exec_recheck_s=0.05)
     opened, played = await session.begin()
     await sync_to_async(act)(people, session.client)
-    assert (await heard(opened))["error"]["type"].endswith(word)
-    assert await heard(opened) == "closed"
+    assert (await receive_message(opened))["error"]["type"].endswith(word)
+    assert await receive_message(opened) == "closed"
     assert await asyncio.to_thread(played.closed.wait, PATIENCE_S)
     row = await written_down()
     assert row.reason == word
@@ -437,7 +437,7 @@ async def test_session_ends_when_its_login_or_right_ends(people, session, number
 async def test_idle_session_times_out(session, numbers):
     numbers(exec_recheck_s=0.05, exec_idle_s=0.1)
     opened, played = await session.begin()
-    assert (await heard(opened))["error"]["type"].endswith("idle")
+    assert (await receive_message(opened))["error"]["type"].endswith("idle")
     assert await asyncio.to_thread(played.closed.wait, PATIENCE_S)
 
 
@@ -447,7 +447,7 @@ async def test_empty_input_does_not_count_as_use_of_the_deployment(session, monk
     monkeypatch.setattr(door_of_sockets, "METER", SimpleNamespace(use=uses.append))
     for data in (b"", b"x"):
         await opened.send_input({"type": "websocket.receive", "bytes": data})
-        assert (await heard(opened), len(uses)) == ({"taken": len(data)}, len(data))
+        assert (await receive_message(opened), len(uses)) == ({"taken": len(data)}, len(data))
     await opened.disconnect()
 
 
@@ -456,7 +456,7 @@ async def test_session_reports_when_its_allocation_ended(session, source, monkey
     monkeypatch.setattr(played, "wait", lambda: 137)
     source.alive = False
     played.output.put(None)
-    assert await heard(opened) == {"exit": 137, "reason": "allocation_ended"}
+    assert await receive_message(opened) == {"exit": 137, "reason": "allocation_ended"}
 
 
 async def test_failure_to_open_a_session_reports_the_reason(people, session, source):
@@ -464,7 +464,7 @@ async def test_failure_to_open_a_session_reports_the_reason(people, session, sou
     answer = await sync_to_async(ask)(people, session.allocation)
     opened = socket(f"/ws/exec/{answer.ticket}/", client=session.client)
     assert await opened.connect()
-    assert (await heard(opened))["error"]["detail"] == "its container does not run"
+    assert (await receive_message(opened))["error"]["detail"] == "its container does not run"
 
 
 async def test_sessions_of_a_dead_process_are_ended_and_old_ones_forgotten(
@@ -511,7 +511,7 @@ async def test_ssh_client_gets_the_reason_its_command_was_killed(session, monkey
         await sync_to_async(request_deployment_stop)(session.allocation.deployment, reason)
     monkeypatch.setattr(played, "wait", lambda: 137)
     played.output.put(None)
-    assert reason in (await heard(opened))["error"]["detail"]
+    assert reason in (await receive_message(opened))["error"]["detail"]
     assert (await written_down()).reason == "allocation_ended"
 
 
@@ -520,7 +520,7 @@ async def test_ssh_keeps_its_exit_code_while_a_drain_is_only_announced(session, 
     await Allocation.objects.aupdate(leave_reason="here is being drained")
     monkeypatch.setattr(played, "wait", lambda: 137)
     played.output.put(None)
-    assert await heard(opened) == {"exit": 137, "reason": ""}
+    assert await receive_message(opened) == {"exit": 137, "reason": ""}
 
 
 def revoke_token(people, client):
@@ -541,13 +541,13 @@ async def test_revocation_kills_processes_left_by_closed_ssh_sessions(people, se
         answer = await sync_to_async(ask)(people, session.allocation, Command=SSH)
         opened = socket(f"/ws/exec/{answer.ticket}/", token=token)
         assert await opened.connect()
-        assert "started" in await heard(opened)
+        assert "started" in await receive_message(opened)
         await opened.disconnect()
         assert source.opened[-1].terminal.told == []
     (marker,) = {name for run in source.opened for name in run.command.ssh.variables}
     killed_markers = []
 
-    class Killer(Source):
+    class Killer(FakeTerminalSource):
         def open(self, allocation_id, command):
             terminal = super().open(allocation_id, command)
             killed_markers.append(command.argv[-1])

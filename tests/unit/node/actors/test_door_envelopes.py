@@ -23,7 +23,7 @@ from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.handle import Handle
 from node.actors.rules.limits import ConcurrencyLimits
 from node.actors.rules.mailbox import Mailbox
-from tests.unit.node.doorway import DAY_NS, NS, Sender, content, house
+from tests.unit.node.doorway import DAY_NS, NS, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 WAIT_S = 20
@@ -31,7 +31,7 @@ WAIT_S = 20
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
@@ -41,7 +41,7 @@ def send(envelope):
 
 def problem(envelope, code):
     """Return the problem in the signed reply."""
-    document = content(send(envelope))
+    document = parse_reply(send(envelope))
     assert document["type"] == f"urn:dms:problem:{code}", document
     return document
 
@@ -58,7 +58,7 @@ def test_root_gets_a_signed_reply(here):
     sender = Sender().trusted()
     question = sender.message(here.handle, "/test/echo", {"Text": "x", "Times": 3})
     reply = send(question)
-    assert content(reply) == {"Text": "xxx"}
+    assert parse_reply(reply) == {"Text": "xxx"}
     assert (reply.to, reply.behavior, reply.sender) == (question.sender, "/private/user/1", here.handle)
     assert reply.expires_ns == question.expires_ns
 
@@ -81,7 +81,7 @@ def test_reply_to_stranger_names_the_missing_capability(here):
 def test_token_chain_anchored_at_the_node_is_accepted(here):
     sender = Sender()
     blob = sender.token(here.key, "/test/echo")
-    assert content(send(sender.message(here.handle, "/test/echo", {"Text": "x"}, capabilities=blob))) == {
+    assert parse_reply(send(sender.message(here.handle, "/test/echo", {"Text": "x"}, capabilities=blob))) == {
         "Text": "x"
     }
     assert Identity.objects.get(kind="peer").did == sender.did
@@ -91,7 +91,7 @@ def test_token_chain_anchored_at_the_node_is_accepted(here):
 def test_token_issued_by_the_site_may_be_omitted_from_the_envelope(here):
     sender = Sender()
     grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1))
-    assert content(send(sender.message(here.handle, "/test/who", {}))) == {"Text": sender.did}
+    assert parse_reply(send(sender.message(here.handle, "/test/who", {}))) == {"Text": sender.did}
     revoke_issued_token(Token.objects.get(owner__did=sender.did))
     problem(sender.message(here.handle, "/test/who", {}), "not_authorized")
 
@@ -101,7 +101,7 @@ def test_revoked_token_in_the_envelope_is_refused(here):
     token = grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1), action="invoke")
     blob = b'{"tok":[' + token.text().encode() + b"]}"
     stranger_copy = sender.message(here.handle, "/test/who", {}, capabilities=blob)
-    assert content(send(stranger_copy)) == {"Text": sender.did}
+    assert parse_reply(send(stranger_copy)) == {"Text": sender.did}
     revoke_issued_token(Token.objects.get(owner__did=sender.did))
     document = problem(sender.message(here.handle, "/test/who", {}, capabilities=blob), "not_authorized")
     assert "revoked" in document["detail"]
@@ -114,14 +114,14 @@ def test_acting_for_a_did_requires_a_token_addressed_to_this_node(here):
     claimed = Handle(sender.key.public, root.did, sender.key.public.peer_id(), "user-1")
     good = sender.token(owner, "/test/who", audience=here.node.identity.did)
     reply = send(sender.message(here.handle, "/test/who", {}, capabilities=good, sender=claimed))
-    assert content(reply) == {"Text": root.did}
+    assert parse_reply(reply) == {"Text": root.did}
     # A token that the owner has merely granted does not make its holder the owner.
     loose = sender.token(owner, "/test/who")
     document = problem(
         sender.message(here.handle, "/test/who", {}, capabilities=loose, sender=claimed), "not_authorized"
     )
     assert "acts for" in document["detail"]
-    assert content(send(sender.message(here.handle, "/test/who", {}, capabilities=loose))) == {
+    assert parse_reply(send(sender.message(here.handle, "/test/who", {}, capabilities=loose))) == {
         "Text": sender.did
     }
 
@@ -153,7 +153,7 @@ def test_claiming_a_root_did_grants_no_rights(here):
 def test_a_replay_is_refused_also_after_a_restart(here):
     sender = Sender().trusted()
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"})
-    assert content(send(envelope)) == {"Text": "x"}
+    assert parse_reply(send(envelope)) == {"Text": "x"}
     problem(envelope, "message_replayed")
     actor.stop_local_actor()
     connections.close_all()
@@ -165,7 +165,7 @@ def test_expiry_refusal_reports_both_timestamps(here):
     before = time.time_ns()
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"}, now_ns=before - 60 * NS)
     reply = send(envelope)
-    document = content(reply)
+    document = parse_reply(reply)
     assert document["type"] == "urn:dms:problem:message_expired"
     assert document["expires_ns"] == envelope.expires_ns
     assert document["now_ns"] >= before
@@ -179,7 +179,7 @@ def test_message_expiring_too_far_ahead_is_refused_unless_its_behavior_allows_it
         sender.message(here.handle, "/test/echo", {"Text": "x"}, expires_ns=hour), "invalid_message"
     )
     assert "ahead" in document["detail"]
-    assert content(send(sender.message(here.handle, "/test/slow", {"Text": "x"}, expires_ns=hour))) == {
+    assert parse_reply(send(sender.message(here.handle, "/test/slow", {"Text": "x"}, expires_ns=hour))) == {
         "Text": "x"
     }
     problem(
@@ -242,8 +242,8 @@ def test_every_refusal_of_an_unknown_sender_counts_against_their_address(here):
         return receive(envelope, remote_addr="192.0.2.1", patience=refusal_limiter)
 
     good = friend.message(here.handle, "/test/echo", {"Text": "x"})
-    assert content(ask(good)) == {"Text": "x"}
-    assert content(ask(friend.message(here.handle, "/test/echo", {})))["status"] == 400
+    assert parse_reply(ask(good)) == {"Text": "x"}
+    assert parse_reply(ask(friend.message(here.handle, "/test/echo", {})))["status"] == 400
     assert refusal_limiter.count_remaining("192.0.2.1") == 6
     long_ago = time.time_ns() - 60 * NS
     refused = [
@@ -253,7 +253,7 @@ def test_every_refusal_of_an_unknown_sender_counts_against_their_address(here):
         good,
     ]
     for count, envelope in enumerate(refused, 1):
-        assert "urn:dms:problem" in content(ask(envelope))["type"]
+        assert "urn:dms:problem" in parse_reply(ask(envelope))["type"]
         assert int(refusal_limiter.count_remaining("192.0.2.1") + 0.5) == 6 - count
     for _ in range(2):
         with pytest.raises(Refusal):
@@ -288,7 +288,7 @@ def test_full_mailbox_refuses_without_consuming_the_nonce(here):
     go_on.set()
     local.mailbox.stop()
     local.mailbox = whole
-    assert content(send(envelope)) == {"Text": "x"}
+    assert parse_reply(send(envelope)) == {"Text": "x"}
 
 
 def test_slow_handler_causes_a_timeout_reply(here, monkeypatch):
@@ -316,7 +316,9 @@ def test_broadcasts_need_their_topic_and_a_broadcast_token(here):
     sender = Sender()
     blob = sender.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
     heard: dict[str, Any] = {"topic": "/test/topic", "capabilities": blob}
-    assert content(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **heard))) == {"Text": "x"}
+    assert parse_reply(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **heard))) == {
+        "Text": "x"
+    }
     problem(sender.message(None, "/broadcast/heard", {"Text": "x"}, topic="/test/topic"), "not_authorized")
     problem(
         sender.message(None, "/broadcast/heard", {"Text": "x"}, **heard | {"topic": "/x"}), "invalid_message"
@@ -326,18 +328,18 @@ def test_broadcasts_need_their_topic_and_a_broadcast_token(here):
     assert not AuditEntry.objects.exists()
     direct = sender.token(here.key, "/broadcast/heard")
     reply = send(sender.message(here.handle, "/broadcast/heard", {"Text": "x"}, capabilities=direct))
-    assert content(reply) == {"Text": "x"}
+    assert parse_reply(reply) == {"Text": "x"}
 
 
 def test_grant_for_one_topic_does_not_cover_another(here):
     sender, on = Sender(), {"topic": "/test/topic"}
     grant_capabilities(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/other"])
     problem(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on), "not_authorized")
-    assert content(send(sender.message(here.handle, "/broadcast/heard", {"Text": "x"}, **on))) == {
+    assert parse_reply(send(sender.message(here.handle, "/broadcast/heard", {"Text": "x"}, **on))) == {
         "Text": "x"
     }
     grant_capabilities(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/test"])
-    assert content(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on))) == {"Text": "x"}
+    assert parse_reply(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on))) == {"Text": "x"}
 
 
 def test_broadcast_over_the_topic_limit_is_refused(here):
@@ -353,7 +355,7 @@ def test_broadcast_over_the_topic_limit_is_refused(here):
     finally:
         LIMITER.release("/broadcast/heard", "/test/topic")
         LIMITER.configure(ConcurrencyLimits())
-    assert content(send(envelope)) == {"Text": "x"}
+    assert parse_reply(send(envelope)) == {"Text": "x"}
 
 
 def test_a_node_does_not_answer_its_own_broadcast(here):
@@ -388,4 +390,4 @@ def test_abandoned_pending_reply_is_discarded(here):
 def test_envelope_composed_by_one_node_is_accepted_by_another(here):
     local = actor.get_local_actor()
     to_self = local.compose(local.handle, "/test/who", {}, reply=True)
-    assert content(send(to_self)) == {"Text": here.node.identity.did}
+    assert parse_reply(send(to_self)) == {"Text": here.node.identity.did}

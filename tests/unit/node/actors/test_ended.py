@@ -20,9 +20,9 @@ from node.actors.rules.handle import Handle
 from node.models import Peer
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.peers import build_peer_rows
-from tests.unit.node.doorway import House, Sender, content
-from tests.unit.node.other_site import Other, reachable
-from tests.unit.node.peers.test_joining import accepting, here, invited, invoke
+from tests.unit.node.doorway import LocalSite, Sender, parse_reply
+from tests.unit.node.other_site import FakeSite, make_reachable
+from tests.unit.node.peers.test_joining import accept_invitation, create_invitation, here, invoke
 
 __all__ = ["here"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -30,7 +30,7 @@ HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/n
 HOUR_NS = 3600 * 10**9
 
 
-def given(by: Other, to: Other, chain: Token | None = None) -> Token:
+def given(by: FakeSite, to: FakeSite, chain: Token | None = None) -> Token:
     """Return what a site lets another do in its network."""
     return issue_token(
         by.key,
@@ -44,7 +44,7 @@ def given(by: Other, to: Other, chain: Token | None = None) -> Token:
 
 
 def says(
-    here: House, site: Other, token: Token, path: str = WHO, payload: Any = None, topic: str = ""
+    here: LocalSite, site: FakeSite, token: Token, path: str = WHO, payload: Any = None, topic: str = ""
 ) -> Any:
     """Return what the door answers a site that brings along what rests on `token`."""
     to, mine = here.handle, CapabilityContext(site.did, provide=(token,))
@@ -62,29 +62,29 @@ def says(
     message = Sender(site.key).message(
         None if topic else to, path, payload, sender=sender, capabilities=tokens, **more
     )
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
-def greets(here: House, site: Other, token: Token) -> Any:
+def greets(here: LocalSite, site: FakeSite, token: Token) -> Any:
     return says(here, site, token, HELLO, {"Time": time.time_ns(), "Record": site.record().document()})
 
 
-def allowed(here: House, who: Other, path: str = WHO) -> bool:
+def allowed(here: LocalSite, who: FakeSite, path: str = WHO) -> bool:
     return bool(invoke(here.root, CHECK, Who=who.did, Can=path)["Allowed"])
 
 
 @pytest.fixture
-def common(here: House) -> Other:
+def common(here: LocalSite) -> FakeSite:
     """A site that this one has joined, and that lets others into its network."""
-    made = Other(name="common")
-    accepting(here, invited(here, Can=["/test"]), made)
+    made = FakeSite(name="common")
+    accept_invitation(here, create_invitation(here, Can=["/test"]), made)
     return made
 
 
-def test_removed_peer_is_refused_despite_a_token_from_a_third_site(here: House, common: Other) -> None:
-    gone = Other(name="gone")
-    early = invited(here)
-    accepting(here, invited(here, Can=["/test"]), gone)
+def test_removed_peer_is_refused_despite_a_token_from_a_third_site(here: LocalSite, common: FakeSite) -> None:
+    gone = FakeSite(name="gone")
+    early = create_invitation(here)
+    accept_invitation(here, create_invitation(here, Can=["/test"]), gone)
     token = given(common, gone)
     assert says(here, gone, token) == {"Text": gone.did}
     assert allowed(here, gone)
@@ -102,24 +102,24 @@ def test_removed_peer_is_refused_despite_a_token_from_a_third_site(here: House, 
     assert (no["Allowed"], no["Known"], no["Missing"]) == (False, True, "a new invitation")
 
     # Nor whom it has let in itself, nor by making it known here, nor by a link that was made for somebody else before.
-    friend = Other(name="friend")
+    friend = FakeSite(name="friend")
     refused = says(here, friend, given(gone, friend, chain=token))
     assert "which this site has ended" in refused["detail"]
-    with reachable(gone):
+    with make_reachable(gone):
         reached = invoke(here.root, "/dms/node/peers/connect", Address=gone.did)
         assert (reached["Status"], gone.seen) == ("FAILED", [])
         assert "has ended its agreement" in reached["Error"]
-    assert "after it had made this invitation" in accepting(here, early, gone)["detail"]
+    assert "after it had made this invitation" in accept_invitation(here, early, gone)["detail"]
 
-    accepting(here, invited(here), gone)
+    accept_invitation(here, create_invitation(here), gone)
     assert says(here, gone, token) == {"Text": gone.did}
     assert Peer.objects.get(did=gone.did).via == "invited"
 
 
-def test_removed_peer_loses_root_status_even_after_a_new_invitation(here: House) -> None:
-    gone = Other()
+def test_removed_peer_loses_root_status_even_after_a_new_invitation(here: LocalSite) -> None:
+    gone = FakeSite()
     services.add_root_anchor(gone.did)
-    accepting(here, invited(here), gone)
+    accept_invitation(here, create_invitation(here), gone)
     assert allowed(here, gone)
     invoke(here.root, END, DID=gone.did)
     assert not allowed(here, gone)
@@ -129,12 +129,12 @@ def test_removed_peer_loses_root_status_even_after_a_new_invitation(here: House)
     ):
         with pytest.raises(Refusal, match="until it is invited again"):
             give()
-    accepting(here, invited(here), gone)
+    accept_invitation(here, create_invitation(here), gone)
     assert not allowed(here, gone)
 
 
-def test_access_check_uses_tokens_that_the_peer_presented(here: House, common: Other) -> None:
-    met = Other(name="met")
+def test_access_check_uses_tokens_that_the_peer_presented(here: LocalSite, common: FakeSite) -> None:
+    met = FakeSite(name="met")
     assert not allowed(here, met)
     token = given(common, met)
     assert greets(here, met, token)["DID"]["uri"] == here.node.identity.did
@@ -149,15 +149,15 @@ def test_access_check_uses_tokens_that_the_peer_presented(here: House, common: O
     assert not allowed(here, met)
 
 
-def test_removed_peers_stay_removed_after_an_upgrade(here: House, common: Other) -> None:
-    gone, back = Other(name="gone"), Other(name="back")
+def test_removed_peers_stay_removed_after_an_upgrade(here: LocalSite, common: FakeSite) -> None:
+    gone, back = FakeSite(name="gone"), FakeSite(name="back")
     for site in (gone, back):
-        accepting(here, invited(here), site)
+        accept_invitation(here, create_invitation(here), site)
         invoke(here.root, END, DID=site.did)
     # As an earlier release left it: one came back by what the common site gave, one was invited.
     Anchor.objects.filter(kind="ended").delete()
     greets(here, gone, given(common, gone))
-    accepting(here, invited(here), back)
+    accept_invitation(here, create_invitation(here), back)
     assert Peer.objects.count() == 3
     import_module("node.migrations.0013_ended_sites").take_over(apps, None)
     assert set(Peer.objects.values_list("did", flat=True)) == {common.did, back.did}

@@ -24,11 +24,11 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
 from node.workers.services import mark_lost_nodes, mark_node_offline, record_heartbeat
-from tests.support.tls_proxy import TlsProxy, tls_proxy
-from tests.unit.deployments.played_site import Provider, known
-from tests.unit.node.doorway import House, house
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
-from tests.unit.node.other_site import reachable
+from tests.support.tls_proxy import TlsProxy, run_tls_proxy
+from tests.unit.deployments.played_site import FakeProvider, register_provider
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
+from tests.unit.node.other_site import make_reachable
 from workers.probes import certificates
 from workers.tasks import monitor, peers
 
@@ -36,12 +36,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
 
 
-def told(here: House) -> list[str]:
+def told(here: LocalSite) -> list[str]:
     """Return the titles of the notices since the last call. Each is for the operator, and leads to a page."""
     rows = list(Notice.objects.filter(read_at=None).order_by("pk"))
     Notice.objects.update(read_at=timezone.now())
@@ -52,7 +52,7 @@ def told(here: House) -> list[str]:
     return [row.title for row in rows]
 
 
-def test_lost_node_notifies_once_per_loss_and_stopped_node_never(here: House) -> None:
+def test_lost_node_notifies_once_per_loss_and_stopped_node_never(here: LocalSite) -> None:
     node, stopped = make_node(), make_node("stopped")
     record_heartbeat(stopped, timezone.now(), starting=True)
     mark_node_offline(stopped, timezone.now())
@@ -72,12 +72,12 @@ def test_lost_node_notifies_once_per_loss_and_stopped_node_never(here: House) ->
     [(True, 1, False, False), (True, 4, False, True), (False, 4, False, False), (False, 1, True, True)],
 )
 def test_silent_site_is_reported_lost_only_if_this_site_depends_on_it(
-    here: House, agreed: bool, silent_min: int, has_work: bool, lost: bool
+    here: LocalSite, agreed: bool, silent_min: int, has_work: bool, lost: bool
 ) -> None:
-    there = Provider()
+    there = FakeProvider()
     there.other.answer = lambda envelope: {}
-    with reachable(there.other):
-        known(here, there) if agreed else upsert_peer(there.other.record(), Peer.Via.HELLO)
+    with make_reachable(there.other):
+        register_provider(here, there) if agreed else upsert_peer(there.other.record(), Peer.Via.HELLO)
         peer = Peer.objects.get()
         for returned in ([], [f"{peer} is back"]):
             there.other.failures = []
@@ -92,11 +92,11 @@ def test_silent_site_is_reported_lost_only_if_this_site_depends_on_it(
 
 
 def test_disk_usage_hovering_around_the_threshold_sends_one_notice(
-    here: House, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = []
     for percent in (84, 85, 83, 90, 79, 86):
-        probe = StillProbe(usage(disk_used_bytes=percent * GIB, disk_free_bytes=(100 - percent) * GIB))
+        probe = FixedProbe(make_usage(disk_used_bytes=percent * GIB, disk_free_bytes=(100 - percent) * GIB))
         monkeypatch.setattr(OUTSIDE, "probe", probe)
         monitor.sample()
         found += told(here)
@@ -104,7 +104,7 @@ def test_disk_usage_hovering_around_the_threshold_sends_one_notice(
     assert compute_disk_used_percent(0, 0) == 0
 
 
-def test_failing_firewall_notifies_unless_the_failure_is_accepted(here: House, settings) -> None:
+def test_failing_firewall_notifies_unless_the_failure_is_accepted(here: LocalSite, settings) -> None:
     settings.FIREWALL, found = True, []
     for holds in (True, False, False, True, False, True):
         record_firewall_verification(
@@ -134,11 +134,11 @@ def test_certificate_expires_soon_only_after_its_usual_renewal_time(
 
 
 def test_expiring_certificate_at_the_public_url_notifies_once(
-    here: House, settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(certificates, "NUMBERS", replace(NUMBERS, certificate_answer_s=5.0))
     for age, expected in ((timedelta(hours=1), 0), (timedelta(days=80), 1)):
-        with tls_proxy(tmp_path, age=age) as proxy:
+        with run_tls_proxy(tmp_path, age=age) as proxy:
             settings.DMS_PUBLIC_URL = f"https://127.0.0.1:{proxy.port}"
             monitor.certificates()
             monitor.certificates()
@@ -154,7 +154,7 @@ def test_own_certificate_validity_is_read_from_its_file(tmp_path: Path) -> None:
     assert certificates.read_certificate_validity(tmp_path / "key.pem") is None
 
 
-def test_expiring_grant_notifies_once(here: House) -> None:
+def test_expiring_grant_notifies_once(here: LocalSite) -> None:
     services.grant_capabilities(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
     for days, expected in ((80, 0), (90, 1), (91, 0)):
         alarms.notify_expiring_grants(timezone.now() + timedelta(days=days))
@@ -162,8 +162,8 @@ def test_expiring_grant_notifies_once(here: House) -> None:
     assert Notice.objects.get().title.startswith("A grant to person ends on ")
 
 
-def test_expiring_grant_from_another_site_notifies_before_it_ends(here: House) -> None:
-    known(here, Provider())
+def test_expiring_grant_from_another_site_notifies_before_it_ends(here: LocalSite) -> None:
+    register_provider(here, FakeProvider())
     monitor.grants()
     assert told(here) == []
     Anchor.objects.update(created_at=timezone.now() - timedelta(days=300))

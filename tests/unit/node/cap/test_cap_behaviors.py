@@ -35,7 +35,7 @@ from capabilities.token.rules.tokens import (
 )
 from capabilities.token.services import renew_grant
 from node.actors import invocation
-from tests.unit.node.doorway import House, house
+from tests.unit.node.doorway import LocalSite, create_local_site
 
 pytestmark = pytest.mark.django_db
 HOUR_NS = 3600 * 10**9
@@ -44,8 +44,8 @@ PEERS = "/dms/node/peers"
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
 
 
@@ -68,7 +68,7 @@ def refused(invoker: Identity, path: str, **request: Any) -> Refusal:
     return caught.value
 
 
-def test_anchoring_is_atomic_and_a_message_cannot_add_a_root(here: House) -> None:
+def test_anchoring_is_atomic_and_a_message_cannot_add_a_root(here: LocalSite) -> None:
     good = signed(here.key, encode_did_key(ORG.public), PEERS)
     given = signed(ORG, here.node.identity.did, "/dms")
     altered = replace(given, capabilities=("/",))
@@ -89,7 +89,7 @@ def test_anchoring_is_atomic_and_a_message_cannot_add_a_root(here: House) -> Non
     assert AuditEntry.objects.filter(path="/dms/cap/anchor", outcome="allowed").count() == 1
 
 
-def test_revocation_immediately_invalidates_derived_tokens(here: House) -> None:
+def test_revocation_immediately_invalidates_derived_tokens(here: LocalSite) -> None:
     trusted = signed(here.key, encode_did_key(ORG.public), "/dms", expires_ns=time.time_ns() + 2 * HOUR_NS)
     call(here.root, "/dms/cap/require/anchor", Token=listed(trusted))
     given = signed(ORG, encode_did_key(EVE.public), "/dms/node")
@@ -106,7 +106,7 @@ def test_revocation_immediately_invalidates_derived_tokens(here: House) -> None:
     assert "signature" in refused(here.root, "/dms/cap/revoke/anchor", Token=listed(foreign)).detail
 
 
-def test_waiving_a_token_invalidates_it_and_its_derived_tokens(here: House) -> None:
+def test_waiving_a_token_invalidates_it_and_its_derived_tokens(here: LocalSite) -> None:
     services.grant_capabilities(
         here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1)
     )
@@ -125,7 +125,7 @@ def test_waiving_a_token_invalidates_it_and_its_derived_tokens(here: House) -> N
     assert row.revoked_at
 
 
-def test_token_from_another_site_can_be_waived_and_received_waivers_apply(here: House) -> None:
+def test_token_from_another_site_can_be_waived_and_received_waivers_apply(here: LocalSite) -> None:
     given = signed(ORG, here.node.identity.did, "/dms/node")
     call(here.root, "/dms/cap/provide/anchor", Token=listed(given))
     call(here.root, "/dms/cap/waive", Key=given.key)
@@ -143,7 +143,7 @@ def test_token_from_another_site_can_be_waived_and_received_waivers_apply(here: 
     assert not services.authorize(eve, PEERS).allowed
 
 
-def test_only_roots_grant_as_the_node_and_others_delegate_only_what_they_hold(here: House) -> None:
+def test_only_roots_grant_as_the_node_and_others_delegate_only_what_they_hold(here: LocalSite) -> None:
     subject = encode_did_key(EVE.public)
     services.grant_capabilities(
         here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1)
@@ -172,7 +172,7 @@ def test_only_roots_grant_as_the_node_and_others_delegate_only_what_they_hold(he
     assert not services.authorize(eve, f"{PEERS}/list").allowed
 
 
-def test_root_can_delegate_a_capability_granted_by_another_site(here: House) -> None:
+def test_root_can_delegate_a_capability_granted_by_another_site(here: LocalSite) -> None:
     subject, node = encode_did_key(EVE.public), here.node.identity.did
     given = signed(ORG, node, "/dms/node", audience=encode_did_key(ORG.public))
     wide = signed(ORG, node, "/dms/node", "/dms/deployment")
@@ -204,7 +204,7 @@ def test_root_can_delegate_a_capability_granted_by_another_site(here: House) -> 
     assert list(kept.values_list("context", flat=True)) == ["dms", "dms"]
 
 
-def test_api_token_cannot_delegate_beyond_its_scope_or_expiry(here: House) -> None:
+def test_api_token_cannot_delegate_beyond_its_scope_or_expiry(here: LocalSite) -> None:
     services.grant_capabilities(
         here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=9)
     )
@@ -218,7 +218,7 @@ def test_api_token_cannot_delegate_beyond_its_scope_or_expiry(here: House) -> No
     assert token.expires_ns <= until.timestamp() * 10**9
 
 
-def test_denied_check_suggests_a_command_that_grants_the_access(here: House) -> None:
+def test_denied_check_suggests_a_command_that_grants_the_access(here: LocalSite) -> None:
     eve = encode_did_key(EVE.public)
     asked = {"Who": eve, "Can": PEERS}
     no = call(here.root, "/dms/cap/check", **asked)
@@ -238,7 +238,7 @@ def test_denied_check_suggests_a_command_that_grants_the_access(here: House) -> 
     assert f"./dms machines invite --can {PEERS}" in there["Commands"][0]
 
 
-def test_contexts_of_other_keys_are_separate_and_saved_in_private_files(here: House) -> None:
+def test_contexts_of_other_keys_are_separate_and_saved_in_private_files(here: LocalSite) -> None:
     path = get_keystore_path("alice")
     keystore.write_keystore(path, keystore.seal_key("alice", ORG, read_keystore_passphrase()))
     try:
@@ -285,7 +285,7 @@ def test_contexts_of_other_keys_are_separate_and_saved_in_private_files(here: Ho
             old.unlink()
 
 
-def test_user_context_is_created_on_first_use(here: House) -> None:
+def test_user_context_is_created_on_first_use(here: LocalSite) -> None:
     path = get_keystore_path(keystore.USER)
     path.unlink(missing_ok=True)
     assert contexts.list_context_names() == ["dms", "user"]
@@ -315,7 +315,7 @@ def test_user_context_is_created_on_first_use(here: House) -> None:
         path.unlink(missing_ok=True)
 
 
-def test_a_thousand_revocations_are_anchored_in_one_request(here: House) -> None:
+def test_a_thousand_revocations_are_anchored_in_one_request(here: LocalSite) -> None:
     given = [signed(ORG, encode_did_key(EVE.public), "/dms") for _ in range(1000)]
     contexts.add_anchors("dms", revoke=[issue_revocation(ORG, one) for one in given])
     context = selectors.get_site_context()

@@ -21,8 +21,8 @@ from node.models import Peer
 from node.peers.exclusions import clear_blocked_cache
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import House, Sender, content, house
-from tests.unit.node.other_site import Other, reachable
+from tests.unit.node.doorway import LocalSite, Sender, create_local_site, parse_reply
+from tests.unit.node.other_site import FakeSite, make_reachable
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
 CHECK, WHO = "/dms/cap/check", "/test/who"
@@ -31,24 +31,24 @@ ORG, STRANGER = PrivateKey.generate(), PrivateKey.generate()
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
+def here() -> Iterator[LocalSite]:
     clear_blocked_cache()
-    with house() as made:
+    with create_local_site() as made:
         yield made
     clear_blocked_cache()
 
 
-def check(here: House, who: str, can: str = WHO, **more: Any) -> dict[str, Any]:
+def check_capability(here: LocalSite, who: str, can: str = WHO, **more: Any) -> dict[str, Any]:
     asked = {"Who": who, "Can": can, **more}
     return invocation.invoke(identity=here.root, path=CHECK, payload=asked, source="rest").wire()
 
 
-def given(by: PrivateKey, subject: str, *paths: str, **more: Any) -> Token:
+def delegate_capabilities(by: PrivateKey, subject: str, *paths: str, **more: Any) -> Token:
     more.setdefault("expires_ns", time.time_ns() + HOUR_NS)
     return issue_token(by, action="delegate", subject=subject, capabilities=paths or ("/test",), **more)
 
 
-def lets_in(here: House, sender: Sender, *brought: Token) -> bool:
+def is_admitted(here: LocalSite, sender: Sender, *brought: Token) -> bool:
     """Say whether the door answers a message that brings along what rests on these delegations."""
     to = encode_did_key(here.key.public)
     tokens = CapabilityContext(sender.did, provide=brought).provide(
@@ -59,20 +59,20 @@ def lets_in(here: House, sender: Sender, *brought: Token) -> bool:
         expires_ns=time.time_ns() + 60 * 10**9,
         invoke=[WHO],
     )
-    reply = content(invocation.receive(sender.message(here.handle, WHO, {}, capabilities=tokens)))
+    reply = parse_reply(invocation.receive(sender.message(here.handle, WHO, {}, capabilities=tokens)))
     return reply.get("Text") == sender.did
 
 
-def test_blocked_site_is_denied_despite_its_tokens(here: House) -> None:
+def test_blocked_site_is_denied_despite_its_tokens(here: LocalSite) -> None:
     sender = Sender().trusted()
-    assert lets_in(here, sender)
-    assert check(here, sender.did)["Allowed"]
-    other = Other(key=sender.key)
+    assert is_admitted(here, sender)
+    assert check_capability(here, sender.did)["Allowed"]
+    other = FakeSite(key=sender.key)
     peer = upsert_peer(other.record(), Peer.Via.JOINED)
     blocked = {"DID": peer.did, "Reason": "noise"}
     invocation.invoke(identity=here.root, path="/dms/node/peers/block", payload=blocked, source="rest")
-    assert not lets_in(here, sender)
-    no = check(here, sender.did)
+    assert not is_admitted(here, sender)
+    no = check_capability(here, sender.did)
     assert (no["Allowed"], no["Known"]) == (False, True)
     assert no["Why"] == f"this site has blocked {sender.did}: noise"
     assert no["Commands"] == [f"here: ./dms machines peers unblock {sender.did}"]
@@ -91,36 +91,40 @@ def test_blocked_site_is_denied_despite_its_tokens(here: House) -> None:
     ],
 )
 def test_check_treats_presented_tokens_as_message_authorization_does(
-    here: House, depth: int, more: dict[str, Any], allowed: bool
+    here: LocalSite, depth: int, more: dict[str, Any], allowed: bool
 ) -> None:
     sender, more = Sender(), dict(more)
-    contexts.add_anchors("dms", require=[given(here.key, encode_did_key(ORG.public), depth=depth)])
+    contexts.add_anchors(
+        "dms", require=[delegate_capabilities(here.key, encode_did_key(ORG.public), depth=depth)]
+    )
     gone, by = more.pop("revoked", False), more.pop("by", ORG)
-    token = given(by, sender.did, *more.pop("capabilities", ()), **more)
+    token = delegate_capabilities(by, sender.did, *more.pop("capabilities", ()), **more)
     if gone:
         contexts.add_anchors("dms", revoke=[issue_revocation(by, token)])
-    answer = check(here, sender.did, Provide=TokenList((token,)).document())
-    assert answer["Allowed"] == lets_in(here, sender, token) == allowed
+    answer = check_capability(here, sender.did, Provide=TokenList((token,)).document())
+    assert answer["Allowed"] == is_admitted(here, sender, token) == allowed
     # The site knows the token now, because the sender has shown it.
-    assert check(here, sender.did)["Allowed"] == allowed
+    assert check_capability(here, sender.did)["Allowed"] == allowed
 
 
-def test_chain_deeper_than_the_anchor_allows_is_denied(here: House) -> None:
+def test_chain_deeper_than_the_anchor_allows_is_denied(here: LocalSite) -> None:
     sender, unit = Sender(), PrivateKey.generate()
-    contexts.add_anchors("dms", require=[given(here.key, encode_did_key(ORG.public), depth=1)])
-    first = given(ORG, encode_did_key(unit.public))
-    token = given(unit, sender.did, chain=first, expires_ns=first.expires_ns)
-    assert not lets_in(here, sender, token)
-    assert not check(here, sender.did, Provide=token.document())["Allowed"]
+    contexts.add_anchors(
+        "dms", require=[delegate_capabilities(here.key, encode_did_key(ORG.public), depth=1)]
+    )
+    first = delegate_capabilities(ORG, encode_did_key(unit.public))
+    token = delegate_capabilities(unit, sender.did, chain=first, expires_ns=first.expires_ns)
+    assert not is_admitted(here, sender, token)
+    assert not check_capability(here, sender.did, Provide=token.document())["Allowed"]
 
 
-def test_check_is_known_for_a_joined_site_and_unknown_for_other_sites(here: House) -> None:
-    own, joined = here.node.identity.did, Other()
+def test_check_is_known_for_a_joined_site_and_unknown_for_other_sites(here: LocalSite) -> None:
+    own, joined = here.node.identity.did, FakeSite()
     contexts.add_anchors("dms", provide=[joined.token(own, "/public")])
-    yes = check(here, own, "/public/hello", On=joined.did)
+    yes = check_capability(here, own, "/public/hello", On=joined.did)
     assert yes["Allowed"]
     assert [link["issuer"] for link in yes["Chain"]] == [joined.did]
-    no = check(here, own, "/public/hello", On=encode_did_key(STRANGER.public))
+    no = check_capability(here, own, "/public/hello", On=encode_did_key(STRANGER.public))
     assert (no["Allowed"], no["Known"]) == (False, False)
     assert "it knows no site with this DID" in no["Why"]
     assert no["Missing"]
@@ -128,18 +132,18 @@ def test_check_is_known_for_a_joined_site_and_unknown_for_other_sites(here: Hous
 
 
 def asked(
-    here: House, answer: Callable[[Envelope], Any], *failures: Exception
-) -> tuple[dict[str, Any], Other]:
+    here: LocalSite, answer: Callable[[Envelope], Any], *failures: Exception
+) -> tuple[dict[str, Any], FakeSite]:
     """Ask whether this site may do something at another one, where only a delegation of ORG speaks for it."""
     own = here.node.identity.did
-    contexts.add_anchors("dms", provide=[given(ORG, own)])
-    other = Other(answer, failures=list(failures))
+    contexts.add_anchors("dms", provide=[delegate_capabilities(ORG, own)])
+    other = FakeSite(answer, failures=list(failures))
     upsert_peer(other.record(), Peer.Via.JOINED)
-    with reachable(other):
-        return check(here, own, On=other.did), other
+    with make_reachable(other):
+        return check_capability(here, own, On=other.did), other
 
 
-def test_remote_check_returns_the_answer_of_the_other_site(here: House) -> None:
+def test_remote_check_returns_the_answer_of_the_other_site(here: LocalSite) -> None:
     def yes(envelope: Envelope) -> dict[str, Any]:
         question = envelope.payload()
         return {"Allowed": True, "Why": "so it is", "Chain": [{"key": key_in(question)}], "Commands": ["rm"]}
@@ -158,7 +162,7 @@ def test_remote_check_returns_the_answer_of_the_other_site(here: House) -> None:
     assert "rm" not in answer["Commands"]
 
 
-def test_remote_check_without_an_answer_is_reported_as_unknown(here: House) -> None:
+def test_remote_check_without_an_answer_is_reported_as_unknown(here: LocalSite) -> None:
     own = here.node.identity.did
 
     def refuses(refusal: Refusal) -> Callable[[Envelope], Any]:
@@ -179,8 +183,8 @@ def test_remote_check_without_an_answer_is_reported_as_unknown(here: House) -> N
     assert (answer["Allowed"], answer["Known"]) == (False, True)
 
 
-def test_token_from_the_other_site_counts_until_that_site_denies_access(here: House) -> None:
-    own, other = here.node.identity.did, Other()
+def test_token_from_the_other_site_counts_until_that_site_denies_access(here: LocalSite) -> None:
+    own, other = here.node.identity.did, FakeSite()
     contexts.add_anchors("dms", provide=[other.token(own, "/test")])
     upsert_peer(other.record(), Peer.Via.JOINED)
 
@@ -189,15 +193,15 @@ def test_token_from_the_other_site_counts_until_that_site_denies_access(here: Ho
             raise refusal
 
         other.answer = answer
-        with reachable(other):
-            said = check(here, own, On=other.did)
+        with make_reachable(other):
+            said = check_capability(here, own, On=other.did)
         return said["Allowed"], said["Known"]
 
     assert ends(build_unauthorized_refusal(own, CHECK, "no token")) == (True, True)
     assert ends(Refusal("peer_blocked", "blocked", status=403)) == (False, True)
     other.answer = lambda _: {"Allowed": False, "Why": "it is revoked"}
-    with reachable(other):
-        said = check(here, own, On=other.did)
+    with make_reachable(other):
+        said = check_capability(here, own, On=other.did)
     assert (said["Allowed"], said["Why"]) == (False, f"{other.did} says: it is revoked")
     assert said["Missing"]
     assert said["Commands"] == [f"at {other.did}: ./dms people cap grant {own} {WHO}"]

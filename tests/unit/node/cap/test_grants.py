@@ -20,7 +20,7 @@ from capabilities.token.rules.tokens import TokenList
 from capabilities.token.services import is_expiring_soon
 from node.actors import invocation
 from node.models import NodeEvent
-from tests.unit.node.doorway import House, house
+from tests.unit.node.doorway import LocalSite, create_local_site
 from workers.tasks import monitor
 
 pytestmark = pytest.mark.django_db
@@ -40,12 +40,12 @@ def test_warning_period_is_last_quarter_and_at_most_14_days(life: timedelta, sha
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
 
 
-def granted(here: House, days: float, age: float, *paths: str) -> Token:
+def granted(here: LocalSite, days: float, age: float, *paths: str) -> Token:
     """Return a grant for so many days of which so many have passed."""
     services.grant_capabilities(
         here.node.identity, EVE, paths or ("/dms/node",), timedelta(days=days), depth=2
@@ -61,7 +61,7 @@ def granted(here: House, days: float, age: float, *paths: str) -> Token:
     return Token.objects.get(pk=row.pk)
 
 
-def test_expiring_grant_is_reported_once_and_can_be_renewed(here: House) -> None:
+def test_expiring_grant_is_reported_once_and_can_be_renewed(here: LocalSite) -> None:
     old = granted(here, 100, 95)
     granted(here, 100, 10, "/public")
     assert [row.pk for row in grants.list_expiring_grants(timezone.now())] == [old.pk]
@@ -80,7 +80,7 @@ def test_expiring_grant_is_reported_once_and_can_be_renewed(here: House) -> None
     assert grants.list_expiring_grants(timezone.now()) == []
 
 
-def test_renewal_cannot_outlive_parent_or_undo_revocation(here: House) -> None:
+def test_renewal_cannot_outlive_parent_or_undo_revocation(here: LocalSite) -> None:
     services.grant_capabilities(here.node.identity, here.person.did, ["/dms/node"], timedelta(days=2))
     services.delegate_capabilities(here.person, EVE, ["/dms/node"], timedelta(days=1))
     row = Token.objects.get(subject=EVE)
@@ -96,7 +96,7 @@ def test_renewal_cannot_outlive_parent_or_undo_revocation(here: House) -> None:
     assert stranger.value.status in (403, 404)
 
 
-def test_role_tokens_get_no_expiry_warning(here: House) -> None:
+def test_role_tokens_get_no_expiry_warning(here: LocalSite) -> None:
     now = timezone.now()
     Token.objects.filter(subject=here.person.did).update(
         created_at=now - timedelta(days=100), expires_at=now + timedelta(days=1)
@@ -104,7 +104,7 @@ def test_role_tokens_get_no_expiry_warning(here: House) -> None:
     assert grants.list_expiring_grants(now) == []
 
 
-def test_invitation_tokens_get_no_expiry_warning(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invitation_tokens_get_no_expiry_warning(here: LocalSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
     invocation.invoke(identity=here.root, path="/dms/node/peers/invite", payload={}, source="rest")
     link = Token.objects.latest("pk")

@@ -16,7 +16,7 @@ from node.capability import benchmark
 from node.capability.rules import benchmark as benchmarks
 from node.models import BenchmarkRun, Node, NodeEvent, Reservation
 from node.outside import OUTSIDE
-from tests.unit.node.machines import FACTS, GIB, StillProbe, make_node
+from tests.unit.node.machines import FACTS, GIB, FixedProbe, make_node
 
 SYSBENCH_CPU = """sysbench 1.0.20 (using system LuaJIT 2.1.0-beta3)
 
@@ -78,7 +78,7 @@ def test_hardware_hash_changes_with_hardware_but_not_with_hostname() -> None:
 
 @pytest.fixture
 def node(db: None, monkeypatch: pytest.MonkeyPatch) -> Node:
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     return make_node()
 
 
@@ -140,10 +140,10 @@ def test_sweep_resumes_pending_fails_stale_and_repeats_outdated_benchmarks(node:
 
 
 def test_failed_measurement_is_stored_with_its_reason(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    def broken(self: StillProbe, budget_s: float) -> dict[str, Any]:
+    def broken(self: FixedProbe, budget_s: float) -> dict[str, Any]:
         raise OSError("no disk")
 
-    monkeypatch.setattr(StillProbe, "benchmark", broken)
+    monkeypatch.setattr(FixedProbe, "benchmark", broken)
     row = benchmark.request_benchmark(node)
     benchmark.measure(row.pk)
     row.refresh_from_db()

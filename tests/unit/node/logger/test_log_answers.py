@@ -11,7 +11,7 @@ import pytest
 from node.logger.rules.responses import BatchOutcome, parse_batch_response
 from node.logger.rules.sender import LogQueue, LogSender
 from node.logger.rules.settings import LoggerConfig
-from tests.support.elastic import Elastic, elastic
+from tests.support.elastic import Elastic, run_elastic
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ ROOM = logging.getLogger("some.room")
 
 @pytest.fixture
 def stream() -> Iterator[Elastic]:
-    with elastic() as running:
+    with run_elastic() as running:
         yield running
 
 

@@ -25,7 +25,7 @@ from node.logger.rules.sender import LogQueue, LogSender, build_batch_request, b
 from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.spans import Traces, carried
 from node.models import LoggerSettings, Node, NodeEvent
-from tests.support.collector import Collector, collector
+from tests.support.collector import Collector, run_collector
 from tests.support.services import wait_for
 from tests.unit.node.machines import make_node
 
@@ -129,7 +129,7 @@ def test_log_and_trace_targets_are_configured_independently() -> None:
 
 @pytest.fixture
 def target() -> Iterator[Collector]:
-    with collector() as running:
+    with run_collector() as running:
         yield running
 
 

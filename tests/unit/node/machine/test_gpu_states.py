@@ -16,21 +16,21 @@ from node.machine.services import hardware, ledger
 from node.machine.services.ledger import LedgerItem
 from node.outside import OUTSIDE
 from node.status.metrics import collect_machine_metrics
-from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
+from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 USE = GpuUse(CARD, 10 * GIB, 75.0, temperature_celsius=61.0, power_watts=200.0, power_limit_watts=300.0)
 
 
 def test_gpu_state_shows_usage_holders_history_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
-    probe = StillProbe(usage(gpus=(GpuUse(CARD),)))
+    probe = FixedProbe(make_usage(gpus=(GpuUse(CARD),)))
     monkeypatch.setattr(OUTSIDE, "probe", probe)
     node = make_node()
     alice, bob = (Identity.objects.create(did=f"did:key:z{name}", name=name) for name in ("alice", "bob"))
     share = Resources(50, GIB, GIB, gpus=(replace(CARD, vram_bytes=4 * GIB),))
     until = timezone.now() + timedelta(minutes=5)
     ledger.commit(node, deployment_id="d", owner=alice, items=[LedgerItem("d_n.a", share)], expires_at=until)
-    probe.now = usage(gpus=(USE,))
+    probe.now = make_usage(gpus=(USE,))
     hardware.record_usage_sample(node)
 
     (seen,) = list_gpu_rows(node, alice)

@@ -15,7 +15,7 @@ from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import compute_cpu_busy_fractions
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 
@@ -23,8 +23,8 @@ SMALL = Resources(100, GIB, GIB)
 
 
 @pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> StillProbe:
-    still = StillProbe()
+def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
+    still = FixedProbe()
     monkeypatch.setattr(OUTSIDE, "probe", still)
     return still
 
@@ -44,7 +44,7 @@ def commit(node: Node, *items: LedgerItem, deployment: str = "d1", **options: An
 def test_free_equals_onboarded_minus_committed_and_allocated(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL), LedgerItem("b", Resources(50, GIB, GIB)))
     ledger.allocate_reservation("a")
-    view = ledger.ledger(node, usage(ram_used_bytes=3 * GIB).document())
+    view = ledger.ledger(node, make_usage(ram_used_bytes=3 * GIB).document())
     assert view.committed.cpu_centicores == 50
     assert view.allocated.cpu_centicores == 100
     assert view.free.cpu_centicores == 50
@@ -116,15 +116,15 @@ def test_release_frees_resources_and_ports_and_is_idempotent(node: Node) -> None
     assert ledger.ledger(node).free.cpu_centicores == 100
 
 
-def test_commit_needs_free_capacity_on_the_hardware(node: Node, probe: StillProbe) -> None:
-    probe.now = usage(ram_used_bytes=14 * GIB, disk_free_bytes=GIB)
+def test_commit_needs_free_capacity_on_the_hardware(node: Node, probe: FixedProbe) -> None:
+    probe.now = make_usage(ram_used_bytes=14 * GIB, disk_free_bytes=GIB)
     with pytest.raises(Refusal) as caught:
         commit(node, LedgerItem("a", Resources(100, 4 * GIB, 10 * GIB)))
     assert [reason.check for reason in caught.value.reasons] == ["machine.ram", "machine.disk"]
 
 
 def test_pending_commits_reduce_measured_free_capacity(node: Node) -> None:
-    tight = usage(ram_used_bytes=11 * GIB).document()
+    tight = make_usage(ram_used_bytes=11 * GIB).document()
     commit(node, LedgerItem("a", Resources(100, 4 * GIB, GIB)), usage=tight)
     with pytest.raises(Refusal, match="1 GiB available"):
         commit(node, LedgerItem("b", Resources(100, 2 * GIB, GIB)), usage=tight)
@@ -132,7 +132,7 @@ def test_pending_commits_reduce_measured_free_capacity(node: Node) -> None:
 
 def test_memory_used_beyond_reservations_can_be_reserved(node: Node) -> None:
     """Otherwise one workload without a limit would close the machine to everybody."""
-    full = usage(ram_used_bytes=15 * GIB).document()
+    full = make_usage(ram_used_bytes=15 * GIB).document()
     with pytest.raises(Refusal, match="1 GiB available"):
         commit(node, LedgerItem("a", Resources(100, 4 * GIB, GIB)), usage=full)
     ledger.record_excess_memory(node, 7 * GIB)
@@ -140,8 +140,8 @@ def test_memory_used_beyond_reservations_can_be_reserved(node: Node) -> None:
     assert ledger.ledger(node, full).used_by_others.ram_bytes == 8 * GIB
 
 
-def test_external_cpu_load_does_not_block_a_commit(node: Node, probe: StillProbe) -> None:
-    probe.now = usage(cpu_percent=100.0)
+def test_external_cpu_load_does_not_block_a_commit(node: Node, probe: FixedProbe) -> None:
+    probe.now = make_usage(cpu_percent=100.0)
     now = timezone.now()
     for seconds in range(1, int(NUMBERS.cpu_sustained_s), 10):
         UsageSample.objects.create(
@@ -174,14 +174,14 @@ def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
     )
 
 
-def test_vram_used_by_other_programs_is_not_committed(node: Node, probe: StillProbe) -> None:
-    other = usage().gpus[0]
-    probe.now = usage(gpus=(type(other)(other.gpu, 35 * GIB),))
+def test_vram_used_by_other_programs_is_not_committed(node: Node, probe: FixedProbe) -> None:
+    other = make_usage().gpus[0]
+    probe.now = make_usage(gpus=(type(other)(other.gpu, 35 * GIB),))
     with pytest.raises(Refusal, match="GPU"):
         commit(node, LedgerItem("a", Resources(1, GIB, GIB, (Gpu(vram_bytes=10 * GIB),))))
 
 
-def test_capacity_check_matches_commit_without_writing(node: Node, probe: StillProbe) -> None:
+def test_capacity_check_matches_commit_without_writing(node: Node, probe: FixedProbe) -> None:
     probe.busy = frozenset({20_000})
     generation = Onboarding.objects.get().generation
     assert CapacityChecker(node).list_shortages([SMALL], [20_001], 3) == ()

@@ -24,15 +24,15 @@ from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
 from node.selectors import read_row_resources
-from tests.support.examples import examples
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.support.examples import count_examples
+from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> StillProbe:
-    still = StillProbe()
+def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
+    still = FixedProbe()
     monkeypatch.setattr(OUTSIDE, "probe", still)
     return still
 
@@ -120,11 +120,11 @@ def test_a_successor_keeps_the_gpu_of_its_predecessor(node: Node) -> None:
 
 
 def test_successor_waits_if_the_ledger_fits_both_but_the_hardware_does_not(
-    node: Node, probe: StillProbe
+    node: Node, probe: FixedProbe
 ) -> None:
     amount = Resources(10, 3 * GIB)
     run(node, a=amount)
-    probe.now = usage(ram_used_bytes=15 * GIB)
+    probe.now = make_usage(ram_used_bytes=15 * GIB)
     assert waits(commit(node, item("a2", amount), outdated="a")) == {"a2": "a"}
 
 
@@ -209,7 +209,7 @@ def act(node: Node, random: Random, turn: int) -> None:
         commit(node, *items, outdated=sorted(outdated), deployment=key, ids=ids)
 
 
-@pytest.mark.parametrize("seed", range(max(3, examples(20) // 4)))
+@pytest.mark.parametrize("seed", range(max(3, count_examples(20) // 4)))
 def test_ledger_reserves_exactly_the_peak_concurrent_demand(node: Node, seed: int) -> None:
     random, lent = Random(seed), False
     for turn in range(100):

@@ -16,14 +16,14 @@ from node.machine.services.ledger import LedgerItem
 from node.models import Node, NodeEvent, Onboarding, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import find_latest_usage_sample, local_node
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> StillProbe:
-    still = StillProbe()
+def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
+    still = FixedProbe()
     monkeypatch.setattr(OUTSIDE, "probe", still)
     return still
 
@@ -84,11 +84,11 @@ def test_onboarding_again_changes_what_is_offered(node: Node) -> None:
     assert Onboarding.objects.get().cpu_centicores == 300
 
 
-def test_memory_used_by_own_workloads_can_stay_onboarded(node: Node, probe: StillProbe) -> None:
+def test_memory_used_by_own_workloads_can_stay_onboarded(node: Node, probe: FixedProbe) -> None:
     onboard(node, ram=10)
     commit(node, Resources(100, 8 * GIB, GIB))
     ledger.allocate_reservation("a")
-    probe.now = usage(ram_used_bytes=10 * GIB)
+    probe.now = make_usage(ram_used_bytes=10 * GIB)
     assert onboard(node, ram=11)["success"] is True
 
 
@@ -122,8 +122,8 @@ def test_resource_behaviors_refuse_when_the_machine_is_not_onboarded(node: Node)
             invoke(node, f"/dms/node/resources/{name}")
 
 
-def test_hardware_behaviors_return_the_probe_measurements(node: Node, probe: StillProbe) -> None:
-    probe.now = usage(cpu_percent=25.0, ram_used_bytes=3 * GIB)
+def test_hardware_behaviors_return_the_probe_measurements(node: Node, probe: FixedProbe) -> None:
+    probe.now = make_usage(cpu_percent=25.0, ram_used_bytes=3 * GIB)
     spec = invoke(node, "/dms/node/hardware/spec")["Resources"]
     assert (spec["cpu"]["cores"], spec["ram"]["size"], spec["gpus"][0]["uuid"]) == (4, 16 * GIB, "GPU-a")
     used = invoke(node, "/dms/node/hardware/usage")["Resources"]
@@ -139,7 +139,7 @@ def test_hardware_behavior_refuses_when_the_process_cannot_measure(
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_machine_facts_are_stored_and_old_usage_samples_expire(node: Node, probe: StillProbe) -> None:
+def test_machine_facts_are_stored_and_old_usage_samples_expire(node: Node, probe: FixedProbe) -> None:
     Node.objects.filter(pk=node.pk).update(hardware={})
     hardware.record_hardware_facts(node)
     hardware.record_usage_sample(node)

@@ -13,7 +13,7 @@ from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ports import PortAllocator
 from node.models import Node, Peer, Reservation
 from node.outside import OUTSIDE
-from tests.unit.node.machines import StillProbe, make_node
+from tests.unit.node.machines import FixedProbe, make_node
 
 pytestmark = pytest.mark.django_db
 
@@ -78,7 +78,7 @@ def test_request_for_too_many_ports_reserves_none(node: Node) -> None:
 def test_ports_busy_on_the_host_are_refused_and_not_drawn(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(busy=frozenset({8000, 8001})))
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(busy=frozenset({8000, 8001})))
     ports = allocator(node, 8000, 8002)
     with pytest.raises(Refusal, match="port 8000 is not free"):
         ports.allocate_ports("a", [8000])
@@ -112,7 +112,7 @@ def person(name: str) -> Identity:
 
 
 def test_port_holder_is_shown_only_to_authorized_users(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(busy=frozenset({8002})))
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(busy=frozenset({8002})))
     monkeypatch.setattr(OUTSIDE, "port_holder", lambda port, names: "the process nginx (812)")
     ann, bob = person("ann"), person("bob")
     name = f"{'d' * 64}_here.web"

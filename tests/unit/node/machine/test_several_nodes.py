@@ -18,7 +18,7 @@ from node.models import Node, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import host_node, local_node, node_named
 from node.workers.rules import HOST_VARIABLE
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -28,7 +28,7 @@ def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     """The host's node, whose process this is, and one on another machine."""
     host, further = make_node("host"), make_node("further", onboard=False)
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(busy=frozenset({20_000})))
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(busy=frozenset({20_000})))
     return host, further
 
 
@@ -53,7 +53,7 @@ def test_a_process_acts_for_the_node_that_it_was_started_for(
 
 def test_usage_of_a_remote_machine_comes_from_its_newest_sample(two: tuple[Node, Node]) -> None:
     host, further = two
-    assert usage_of(host) == usage().document()
+    assert usage_of(host) == make_usage().document()
     assert usage_of(further) is None
     UsageSample.objects.create(
         node=further, cpu_percent=50.0, ram_used_bytes=15 * GIB, disk_used_bytes=20 * GIB

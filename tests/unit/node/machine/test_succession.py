@@ -26,8 +26,8 @@ from node.machine.services.ledger import LedgerGrant, LedgerItem, QueueAhead
 from node.models import Node, PortReservation, Reservation, Volume
 from node.outside import OUTSIDE
 from node.selectors import read_row_resources
-from tests.support.examples import examples
-from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
+from tests.support.examples import count_examples
+from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -36,8 +36,8 @@ SMALL = Resources(10, GIB, GIB)
 
 
 @pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> StillProbe:
-    still = StillProbe()
+def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
+    still = FixedProbe()
     monkeypatch.setattr(OUTSIDE, "probe", still)
     return still
 
@@ -76,7 +76,7 @@ def holders() -> dict[int, str]:
     return dict(PortReservation.objects.filter(is_waiting=False).values_list("port", "allocation_id"))
 
 
-def test_successor_reserves_a_full_node_and_blocks_other_commits(node: Node, probe: StillProbe) -> None:
+def test_successor_reserves_a_full_node_and_blocks_other_commits(node: Node, probe: FixedProbe) -> None:
     old = run(node, "old", ALL, static_ports=(20_000,))
     probe.busy = frozenset({20_000})
     assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
@@ -192,10 +192,10 @@ def test_a_predecessor_that_starts_again_after_its_end_runs_beside_its_successor
     ledger.allocate_reservation("new")
 
 
-def test_hardware_check_credits_only_the_real_usage_of_the_predecessor(node: Node, probe: StillProbe) -> None:
+def test_hardware_check_credits_only_the_real_usage_of_the_predecessor(node: Node, probe: FixedProbe) -> None:
     amount = Resources(10, 6 * GIB, GIB, (Gpu(vram_bytes=16 * GIB),))
     card = run(node, "old", amount).resources.gpus
-    probe.now = usage(ram_used_bytes=15 * GIB, gpus=(GpuUse(CARD, vram_used_bytes=38 * GIB),))
+    probe.now = make_usage(ram_used_bytes=15 * GIB, gpus=(GpuUse(CARD, vram_used_bytes=38 * GIB),))
     with pytest.raises(Refusal) as caught:
         commit(node, "new", amount, "old", in_use={"old": Resources(ram_bytes=GIB)})
     assert [reason.check for reason in caught.value.reasons] == ["machine.ram", "gpus"]
@@ -255,7 +255,7 @@ def act(node: Node, random: Random) -> None:
         commit(node, name, amount, " ".join(after), static_ports=ports)
 
 
-@pytest.mark.parametrize("seed", range(max(3, examples(20) // 4)))
+@pytest.mark.parametrize("seed", range(max(3, count_examples(20) // 4)))
 def test_concurrent_reservations_always_fit_and_no_port_has_two_holders(node: Node, seed: int) -> None:
     random, shared = Random(seed), False
     for _ in range(120):

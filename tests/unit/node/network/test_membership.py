@@ -14,7 +14,7 @@ from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, MemberMessageKind
 from node.network.roster import Roster
 from node.network.updates import MembershipState
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from tests.unit.node.network.net import Net
 
 pytestmark = pytest.mark.slow
@@ -271,7 +271,7 @@ def test_gone_member_is_evicted_for_a_newly_reported_member():
     assert [one.roster.get_id_by_index(index) for index in range(3)] == ["a", "c", "d"]
 
 
-@settings(max_examples=examples(200), deadline=None)
+@settings(max_examples=count_examples(200), deadline=None)
 @given(
     st.lists(
         st.tuples(

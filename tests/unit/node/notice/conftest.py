@@ -17,7 +17,7 @@ from node.models import Delivery
 from node.notice.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_person
-from tests.support.receivers import HOST, Mails, Webhooks
+from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
 from tests.unit.dmsweb.conftest import People
 from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414 - a fixture
 from workers.notice.senders import send_to_channel
@@ -30,14 +30,14 @@ def ask(people: People, name: str, path: str, **members: Any) -> dict[str, Any]:
     return invoke(identity=people.identity(name), path=whole, payload=members, source="rest").wire()
 
 
-def tell(people: People, name: str = "bob", key: str = "web", kind: Kind = Kind.FAILED) -> None:
+def raise_notice(people: People, name: str = "bob", key: str = "web", kind: Kind = Kind.FAILED) -> None:
     """Raise a notice."""
     notify_person(
         people.identity(name), kind, key=key, title=f"{key} has failed", text="Größe: 2", path="/queue/"
     )
 
 
-def work(later_s: float = 0) -> None:
+def run_worker(later_s: float = 0) -> None:
     """Do all that a worker would do, that much later."""
     passed = timedelta(seconds=later_s)
     Delivery.objects.update(due_at=F("due_at") - passed, asked_at=F("asked_at") - passed)
@@ -48,14 +48,14 @@ def work(later_s: float = 0) -> None:
 
 
 @pytest.fixture
-def hooks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Webhooks]:
+def hooks(monkeypatch: pytest.MonkeyPatch) -> Iterator[WebhookReceiver]:
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
-    with Webhooks() as receiver:
+    with WebhookReceiver() as receiver:
         yield receiver
 
 
 @pytest.fixture
-def secret(people: People, hooks: Webhooks) -> str:
+def secret(people: People, hooks: WebhookReceiver) -> str:
     """The signing secret of bob's channel `ci`."""
     return ask(people, "bob", "channel/add", Name="ci", SecretURL=f"{hooks.url};v=1?key=hidden-token")[
         "Secret"
@@ -63,9 +63,9 @@ def secret(people: People, hooks: Webhooks) -> str:
 
 
 @pytest.fixture
-def mails(people: People, settings: Any) -> Iterator[Mails]:
+def mails(people: People, settings: Any) -> Iterator[MailReceiver]:
     settings.EMAIL_BACKEND = SITE_BACKEND
     User.objects.filter(username="bob").update(email="bob@example.org")
-    with Mails() as receiver:
+    with MailReceiver() as receiver:
         ask(people, "alice", "/dms/site/settings/set", address="https://lab.example", **receiver.settings)
         yield receiver

@@ -11,7 +11,7 @@ from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
 from node.notice.selectors import format_notices_group
 from node.notice.services import notify_person
-from tests.unit.node.notice.conftest import ask, tell, work
+from tests.unit.node.notice.conftest import ask, raise_notice, run_worker
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ def count(client) -> str:
 
 def test_the_bell_counts_a_persons_unread_notices_and_shows_the_newest(people):
     for number in range(30):
-        tell(people, key=f"job{number}")
+        raise_notice(people, key=f"job{number}")
     newest = re.findall(r"job(\d+)", people.client("bob").get("/notices/bell/").text)
     assert newest == ["29", "28", "27", "26", "25", "24"]
     assert (count(people.client("bob")), count(people.client("alice"))) == ("30", "")
@@ -33,7 +33,7 @@ def test_the_bell_counts_a_persons_unread_notices_and_shows_the_newest(people):
 
 
 def test_opening_a_notice_marks_it_read_and_redirects_to_its_page(people):
-    tell(people)
+    raise_notice(people)
     key, bob = Notice.objects.get().pk, people.client("bob")
     assert people.client("alice").post("/notices/", {"open": key, "until": key}).url == "/notices/"
     assert count(bob) == "1"
@@ -42,9 +42,9 @@ def test_opening_a_notice_marks_it_read_and_redirects_to_its_page(people):
 
 
 def test_mark_all_read_skips_notices_newer_than_the_page(people):
-    tell(people)
+    raise_notice(people)
     seen, bob = Notice.objects.get().pk, people.client("bob")
-    tell(people, key="later")
+    raise_notice(people, key="later")
     answer = bob.post("/notices/", {"until": seen}, headers={"Referer": "https://elsewhere.example/"})
     assert answer.url == "/notices/" and count(bob) == "1"
     assert ask(people, "bob", "read") == {"Marked": 1}
@@ -67,7 +67,7 @@ def test_only_the_recipient_can_subscribe_to_their_bell_updates(people):
 def test_kind_disabled_for_the_bell_is_listed_but_not_counted(people, secret):
     bob = people.client("bob")
     bob.post(CHANNELS, {"do": "choose", "shown": ["bell", "mail"], "kinds-bell": ["ended"]})
-    tell(people)
+    raise_notice(people)
     assert count(bob) == "" and "web has failed" in bob.get("/notices/").text
     taken = {one["Name"]: len(one["Kinds"]) for one in ask(people, "bob", "channel/list")["Channels"]}
     assert taken == {"bell": 1, "mail": 0, "ci": 12}
@@ -81,7 +81,7 @@ def test_the_page_adds_tests_and_removes_a_webhook(people, hooks):
     (secret,) = set(re.findall(r"whsec_[\w+/=]+", added.text))
     assert hooks.url not in added.text
     bob.post(CHANNELS, {"do": "test", "name": "ci"})
-    work()
+    run_worker()
     assert hooks.got[0].verified(secret)["type"] == "test" and "Status 204" in bob.get(CHANNELS).text
     assert (
         "you have no channel"

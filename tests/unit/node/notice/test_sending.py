@@ -24,8 +24,8 @@ from node.notice.deliveries import deliver_next_notice, route_new_notices
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators, notify_person
 from node.workers.stopping import Interrupted
-from tests.support.receivers import HOST, Webhooks
-from tests.unit.node.notice.conftest import ask, tell, work
+from tests.support.receivers import HOST, WebhookReceiver
+from tests.unit.node.notice.conftest import ask, raise_notice, run_worker
 from workers.notice.senders import send_to_channel
 from workers.storage.files.web import ALLOWED_VARIABLE
 
@@ -42,10 +42,10 @@ def log(people, name="bob") -> list[tuple[str, int, str]]:
 
 
 def test_standard_webhooks_library_verifies_the_signature(people, hooks, secret):
-    tell(people)
-    tell(people, "charlie")
-    work()
-    work(HOUR_S)
+    raise_notice(people)
+    raise_notice(people, "charlie")
+    run_worker()
+    run_worker(HOUR_S)
     (got,) = hooks.got
     document = got.verified(secret)
     assert (document["type"], document["data"]["title"], document["data"]["text"]) == (
@@ -59,17 +59,17 @@ def test_standard_webhooks_library_verifies_the_signature(people, hooks, secret)
 
 def test_a_receiver_that_was_down_gets_everything_later_with_the_same_id(people, hooks, secret):
     hooks.status = 503
-    tell(people)
-    work()
-    work(1)
+    raise_notice(people)
+    run_worker()
+    run_worker(1)
     assert log(people) == [("waiting", 1, "status 503")]
     hooks.down()
-    work(5)
+    run_worker(5)
     assert log(people)[0][:2] == ("waiting", 2) and "Connection refused" in log(people)[0][2]
     hooks.status = 200
     hooks.up()
-    tell(people, key="db")
-    work()  # the new one shows that the receiver is back, so the old one does not wait for its pause
+    raise_notice(people, key="db")
+    run_worker()  # the new one shows that the receiver is back, so the old one does not wait for its pause
     first, other, again = hooks.got
     assert first.id == again.id != other.id and first.body == again.body and again.verified(secret)
     assert [state for state, *_ in log(people)] == ["delivered", "delivered"]
@@ -80,48 +80,48 @@ def test_a_worker_that_dies_after_sending_causes_a_repeat_with_the_same_id(peopl
         send_to_channel(*given)
         raise Interrupted
 
-    tell(people)
+    raise_notice(people)
     route_new_notices()
     with pytest.raises(Interrupted):
         deliver_next_notice(Channel.objects.get().pk, dying)
-    work()
+    run_worker()
     assert len(hooks.got) == 1
-    work(NUMBERS.notice_timeout_s + NUMBERS.notice_retry_s)
+    run_worker(NUMBERS.notice_timeout_s + NUMBERS.notice_retry_s)
     assert [one.id for one in hooks.got] == [str(Notice.objects.get().uid)] * 2
 
 
 def test_delivery_fails_after_three_days_and_can_be_retried_manually(people, hooks, secret):
     hooks.status = 500
-    tell(people)
-    work()
-    work(NUMBERS.notice_patience_s)
-    work(HOUR_S)
+    raise_notice(people)
+    run_worker()
+    run_worker(NUMBERS.notice_patience_s)
+    run_worker(HOUR_S)
     assert log(people) == [("failed", 2, "status 500")]
     hooks.status = 200
     with pytest.raises(Refusal, match="you have no delivery"):
         ask(people, "alice", "delivery/again", ID=Delivery.objects.get().pk)
     ask(people, "bob", "delivery/again", ID=Delivery.objects.get().pk)
-    work()
+    run_worker()
     assert log(people) == [("delivered", 3, "status 200")] and len({one.id for one in hooks.got}) == 1
 
 
 def test_receiver_can_request_a_retry_delay_or_disable_the_channel(people, hooks, secret):
     hooks.status, hooks.headers = 429, {"Retry-After": "600"}
-    tell(people)
-    work()
-    work(590)
+    raise_notice(people)
+    run_worker()
+    run_worker(590)
     assert len(hooks.got) == 1
     hooks.status = 410
-    work(10)
-    tell(people, key="db")
-    work(HOUR_S)
+    run_worker(10)
+    raise_notice(people, key="db")
+    run_worker(HOUR_S)
     assert len(hooks.got) == 2 and not Channel.objects.get().on
 
 
 def test_a_redirection_is_not_followed(people, hooks, secret):
     hooks.status, hooks.headers = 307, {"Location": f"{hooks.url}/other"}
-    tell(people)
-    work()
+    raise_notice(people)
+    run_worker()
     assert len(hooks.got) == 1 and "follows no redirection" in log(people)[0][2]
 
 
@@ -130,7 +130,7 @@ def test_delivery_to_a_private_address_is_refused_unless_the_operator_allows_it(
 ):
     monkeypatch.delenv(ALLOWED_VARIABLE)
     ask(people, "bob", "channel/test", Name="ci")
-    work()
+    run_worker()
     ((state, _, answer),) = log(people)
     assert hooks.got == [] and state == "failed" and "not public" in answer and ALLOWED_VARIABLE in answer
 
@@ -138,9 +138,9 @@ def test_delivery_to_a_private_address_is_refused_unless_the_operator_allows_it(
 def test_endless_response_times_out(people, hooks, secret, monkeypatch):
     monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 0.4)
     hooks.slow = True
-    tell(people)
+    raise_notice(people)
     begun = time.monotonic()
-    work()
+    run_worker()
     assert time.monotonic() - begun < 10 and log(people) == [("waiting", 1, "no valid answer within 0.4 s")]
 
 
@@ -149,36 +149,36 @@ def test_https_needs_a_trusted_certificate_and_has_the_same_time_limit(people, t
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "tls/certificate.pem", tmp_path / "tls/key.pem")
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
-    with Webhooks(tls) as hooks:
+    with WebhookReceiver(tls) as hooks:
         ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url)
-        tell(people)
-        work()
+        raise_notice(people)
+        run_worker()
         assert hooks.got == [] and "certificate verify failed" in log(people)[0][2]
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "tls/certificate.pem"))
-        work(HOUR_S)
+        run_worker(HOUR_S)
         assert log(people) == [("delivered", 2, "status 204")]
         monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 1.0)
         hooks.slow = True
-        tell(people, key="db")
-        work()
+        raise_notice(people, key="db")
+        run_worker()
         assert log(people)[0] == ("waiting", 1, "no valid answer within 1 s")
 
 
 def test_credentials_in_the_url_become_a_basic_auth_header(people, hooks):
     added = ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url.replace("//", "//me:p%40ss@"))
-    tell(people)
-    work()
+    raise_notice(people)
+    run_worker()
     assert hooks.got[0].headers["authorization"] == "Basic bWU6cEBzcw=="
     assert added["Shown"] == f"http://127.0.0.1:{hooks.port}"
 
 
 def test_previous_secret_still_signs_for_a_day_after_rotation(people, hooks, secret):
     new = ask(people, "bob", "channel/renew", Name="ci")["Secret"]
-    tell(people)
-    work()
+    raise_notice(people)
+    run_worker()
     Channel.objects.update(renewed_at=timezone.now() - timedelta(days=1))
-    tell(people, key="db")
-    work()
+    raise_notice(people, key="db")
+    run_worker()
     during, after = hooks.got
     assert during.verified(secret) and during.verified(new) and after.verified(new)
     with pytest.raises(WebhookVerificationError):
@@ -189,8 +189,8 @@ def test_channel_address_and_secret_appear_in_no_row_response_page_or_log(people
     caplog.set_level(logging.DEBUG)
     with pytest.raises(Refusal) as refused:
         ask(people, "bob", "channel/add", Name="chat", SecretURL="slack://hidden-token")
-    tell(people)
-    work()
+    raise_notice(people)
+    run_worker()
     rows = [*Channel.objects.all(), *Delivery.objects.all(), *AuditEntry.objects.all()]
     admin = people.client("alice").get(f"/admin/node/channel/{rows[0].pk}/change/")
     seen = [
@@ -209,17 +209,17 @@ def test_channel_address_and_secret_appear_in_no_row_response_page_or_log(people
 
 
 def test_deactivated_account_gets_no_deliveries(people, hooks, secret):
-    tell(people)
+    raise_notice(people)
     route_new_notices()
     set_user_active(people.bob, False)
-    tell(people, key="db")
-    work()
+    raise_notice(people, key="db")
+    run_worker()
     assert hooks.got == [] and [one.state for one in Delivery.objects.all()] == ["failed"]
 
 
 def test_owner_of_waiting_work_is_notified_about_its_machine_without_being_operator(people, hooks, secret):
     notify_person(people.bob.identity, Kind.NODE_LOST, key="n", title="offline", path="/deployments/")
-    work()
+    run_worker()
     assert len(hooks.got) == ask(people, "bob", "list")["Total"] == 1
 
 
@@ -229,33 +229,33 @@ def test_former_operator_neither_receives_nor_sees_site_notices(people, hooks, s
     route_new_notices()
     assert ask(people, "bob", "list")["Unread"] == 1
     assign_role(people.bob, "deployer")
-    work()
+    run_worker()
     assert hooks.got == [] and log(people) == [] and ask(people, "bob", "list")["Total"] == 0
 
 
 def test_channel_gets_only_its_kinds_and_nothing_while_disabled(people, hooks, secret):
     ask(people, "bob", "channel/set", Name="ci", Kinds=["ended"])
-    tell(people, key="a")
-    tell(people, key="b", kind=Kind.ENDED)
-    work()
+    raise_notice(people, key="a")
+    raise_notice(people, key="b", kind=Kind.ENDED)
+    run_worker()
     ask(people, "bob", "channel/set", Name="ci", On=False)
-    tell(people, key="c", kind=Kind.ENDED)
-    work()
+    raise_notice(people, key="c", kind=Kind.ENDED)
+    run_worker()
     assert [one.document["data"]["title"] for one in hooks.got] == ["b has failed"]
 
 
 def test_mail_is_retried_with_the_same_id_and_links_to_the_page(people, mails):
     mails.reply = "451 later"
-    tell(people)
-    tell(people, key="quiet", kind=Kind.SHARED)
-    tell(people, "charlie")  # has no address
-    work()
+    raise_notice(people)
+    raise_notice(people, key="quiet", kind=Kind.SHARED)
+    raise_notice(people, "charlie")  # has no address
+    run_worker()
     assert "answered 451" in log(people)[0][2]
     mails.down()
-    work(HOUR_S)
+    run_worker(HOUR_S)
     mails.reply = "250 OK"
     mails.up()
-    work(HOUR_S)
+    run_worker(HOUR_S)
     first, again = mails.got
     assert first["Message-ID"] == again["Message-ID"] == f"<{Delivery.objects.get().uid}@lab.example>"
     assert again["To"] == "bob@example.org" and again["Subject"].endswith("] web has failed")
@@ -264,9 +264,9 @@ def test_mail_is_retried_with_the_same_id_and_links_to_the_page(people, mails):
 
 def test_permanently_rejected_mail_is_not_retried(people, mails):
     mails.reply = "554 not wanted"
-    tell(people)
-    work()
-    work(HOUR_S)
+    raise_notice(people)
+    run_worker()
+    run_worker(HOUR_S)
     assert (len(mails.got), Delivery.objects.get().state) == (1, "failed")
 
 
@@ -284,11 +284,11 @@ def test_a_member_uses_apprise_only_while_its_scheme_is_allowed(people, hooks):
         ask(people, "bob", "channel/add", Name="chat", SecretURL=address)
     ask(people, "alice", "/dms/site/settings/set", apprise_schemes="JSON:// ntfy")
     ask(people, "bob", "channel/add", Name="chat", SecretURL=address)
-    tell(people)
-    work()
+    raise_notice(people)
+    run_worker()
     ask(people, "alice", "/dms/site/settings/set", apprise_schemes="")
-    tell(people, key="db")
-    work()
+    raise_notice(people, key="db")
+    run_worker()
     (got,) = hooks.got
     assert got.document["title"].endswith("web has failed") and got.document["type"] == "failure"
     assert [state for state, *_ in log(people)] == ["failed", "delivered"]
@@ -297,7 +297,7 @@ def test_a_member_uses_apprise_only_while_its_scheme_is_allowed(people, hooks):
 def test_test_delivery_reports_an_address_that_apprise_cannot_parse(people):
     ask(people, "alice", "channel/add", Name="chat", SecretURL="nosuchservice://x")
     ask(people, "alice", "channel/test", Name="chat")
-    work()
+    run_worker()
     assert "does not understand the address" in log(people, "alice")[0][2]
 
 

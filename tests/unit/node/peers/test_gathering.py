@@ -13,14 +13,14 @@ from node.actors.rules.handle import Handle
 from node.network.admission import HELLO, REVOCATION
 from node.peers.services import broadcasts
 from node.peers.services.broadcasts import gather_broadcast_replies
-from tests.unit.node.doorway import Sender, house
-from tests.unit.node.host_seen import HostSeen, host_sees
+from tests.unit.node.doorway import Sender, create_local_site
+from tests.unit.node.host_seen import FakeP2pHost, install_fake_host
 
 pytestmark = pytest.mark.django_db
 
 
 @dataclass
-class Asking(HostSeen):
+class Asking(FakeP2pHost):
     """A host that nobody answers."""
 
     asked: list[bytes] = field(default_factory=list)
@@ -32,7 +32,7 @@ class Asking(HostSeen):
 
 def test_broadcast_is_published_only_for_users_of_this_site(monkeypatch: pytest.MonkeyPatch) -> None:
     host, own, stranger = Asking(), Sender(), Sender()
-    with house() as here, host_sees(host):
+    with create_local_site() as here, install_fake_host(host):
 
         def broadcast(who: Sender, topic: str = HELLO) -> list[object]:
             # Where it says that it comes from is a claim of whoever sends it.

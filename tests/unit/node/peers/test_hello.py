@@ -26,8 +26,8 @@ from node.models import NodeEvent, Outgoing, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import hello, outgoing
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, content, house
-from tests.unit.node.other_site import Other, reachable
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
+from tests.unit.node.other_site import FakeSite, make_reachable
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000
@@ -36,18 +36,18 @@ NS = 1_000_000_000
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
 def there(here):
-    with reachable(Other()) as other:
+    with make_reachable(FakeSite()) as other:
         other.answer = lambda envelope: said(other)
         yield other
 
 
-def said(other: Other, *revocations, cursor: int = 0, more: bool = False) -> dict[str, Any]:
+def said(other: FakeSite, *revocations, cursor: int = 0, more: bool = False) -> dict[str, Any]:
     return {
         "DID": {"uri": other.did},
         "Time": other.now_ns(),
@@ -65,27 +65,27 @@ def seconds(text: str) -> int:
     return int(found[1])
 
 
-def known(other: Other) -> Peer:
+def known(other: FakeSite) -> Peer:
     return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
-def revoked_there(other: Other):
+def revoked_there(other: FakeSite):
     token = other.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/public")
     return issue_revocation(other.key, token)
 
 
-def greeting_from(here, other: Other, **changes) -> dict[str, Any]:
+def greeting_from(here, other: FakeSite, **changes) -> dict[str, Any]:
     payload = {"Time": other.now_ns(), "Record": other.record().document()} | changes
     sender = Sender(other.key).trusted()
     message = sender.message(
         here.handle, hello.HELLO, payload, sender=Handle.from_key(other.key.public), now_ns=time.time_ns()
     )
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
 def test_minimal_hello_gets_the_same_reply_as_in_the_reference(here):
     message = Sender().trusted().message(here.handle, hello.HELLO)
-    assert content(invocation.receive(message.to_json())) == {"DID": {"uri": here.node.identity.did}}
+    assert parse_reply(invocation.receive(message.to_json())) == {"DID": {"uri": here.node.identity.did}}
 
 
 def test_greeting_a_peer_measures_its_clock_and_pulls_revocations(here, there):
@@ -170,21 +170,21 @@ def test_sender_of_a_hello_reports_clock_offset_in_seconds(here, there, ahead_s)
 
 @pytest.mark.parametrize("ahead_s", [60, -60])
 def test_receiver_of_a_hello_reports_clock_offset_in_seconds(here, ahead_s):
-    other, began = Other(clock_ahead_ns=ahead_s * NS), time.monotonic()
+    other, began = FakeSite(clock_ahead_ns=ahead_s * NS), time.monotonic()
     answer = greeting_from(here, other)
     offset_s = (Peer.objects.get().clock_offset_ms or 0) / 1000
     # However long the message was on its way is in the number.
     assert ahead_s - (time.monotonic() - began) - 1 <= offset_s <= ahead_s
     assert abs(seconds(answer["Clock"]) - abs(offset_s)) <= 1
     assert NodeEvent.objects.filter(kind="clock").exists()
-    assert "Clock" not in greeting_from(here, Other())
+    assert "Clock" not in greeting_from(here, FakeSite())
 
 
 def test_hello_sender_is_stored_from_its_own_signed_record(here):
-    other = Other(name="lab")
+    other = FakeSite(name="lab")
     assert greeting_from(here, other)["Record"]["addresses"] == ["http://127.0.0.1:8765"]
     assert (Peer.objects.get().name, Peer.objects.get().via) == ("lab", "hello")
-    answer = greeting_from(here, other, Record=Other().record().document())
+    answer = greeting_from(here, other, Record=FakeSite().record().document())
     assert answer["type"].endswith("bad_address_record")
 
 
@@ -194,7 +194,7 @@ def test_site_without_a_known_listen_address_sends_no_address_record(here, there
     peer = known(there)
     hello.greet_peer(peer)
     assert "Record" not in there.seen[-1].payload()
-    assert "Record" not in greeting_from(here, Other())
+    assert "Record" not in greeting_from(here, FakeSite())
     there.answer = lambda envelope: said(there) | {"Record": None}
     hello.greet_peer(peer)
     assert Peer.objects.get(pk=peer.pk).addresses == there.record().document()["addresses"]
@@ -202,12 +202,12 @@ def test_site_without_a_known_listen_address_sends_no_address_record(here, there
 
 def test_revocations_are_listed_in_arrival_order(here):
     tokens = [
-        services.grant_capabilities(here.node.identity, Other().did, ["/public"], timedelta(days=1))
+        services.grant_capabilities(here.node.identity, FakeSite().did, ["/public"], timedelta(days=1))
         for _ in range(4)
     ]
     for row in TokenRow.objects.filter(subject__in=[token.subject for token in tokens]).order_by("pk"):
         services.revoke_issued_token(row)
-    answer = greeting_from(here, Other())
+    answer = greeting_from(here, FakeSite())
     assert [token["dms"]["sub"]["uri"] for token in answer["Revocations"]["tok"]] == [
         t.subject for t in tokens
     ]
@@ -225,7 +225,7 @@ def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
         return {"OK": True}
 
     there.answer = take
-    services.grant_capabilities(here.node.identity, Other().did, ["/public"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, FakeSite().did, ["/public"], timedelta(days=1))
     there.failures = [Unreachable("connect", "no connection", again=True)]
     services.revoke_issued_token(TokenRow.objects.latest("pk"))
     began = timezone.now()
@@ -246,12 +246,12 @@ def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
 
 def test_received_revocation_is_forwarded_to_other_peers_once(here, there):
     known(there)
-    revocation = revoked_there(Other())
+    revocation = revoked_there(FakeSite())
     payload = {"Token": TokenList((revocation,)).document()}
     bringer = Sender().trusted()
     for added in (1, 0):
         message = bringer.message(here.handle, "/dms/cap/revoke/broadcast", payload)
-        assert content(invocation.receive(message.to_json()))["Added"] == added
+        assert parse_reply(invocation.receive(message.to_json()))["Added"] == added
     assert Outgoing.objects.count() == 1
 
 
@@ -261,7 +261,7 @@ def test_refused_message_backs_off_and_old_message_is_given_up(here, there):
 
     there.answer = no
     peer = known(there)
-    outgoing.enqueue_revocations([revoked_there(Other())])
+    outgoing.enqueue_revocations([revoked_there(FakeSite())])
     outgoing.deliver_outgoing(peer)
     assert Outgoing.objects.get().next_try_at > timezone.now() + timedelta(seconds=60)
     Outgoing.objects.update(expires_at=timezone.now())
@@ -280,13 +280,13 @@ def test_out_of_range_clock_and_cursor_in_a_reply_are_ignored(here, there, numbe
 
 @pytest.mark.parametrize("member", ["Time", "Since"])
 def test_out_of_range_number_in_a_hello_is_refused_with_the_field_name(here, member):
-    assert greeting_from(here, Other(), Record=None, **{member: 2**63 - 1}).get("DID")
-    refused = greeting_from(here, Other(), **{member: 2**63})
+    assert greeting_from(here, FakeSite(), Record=None, **{member: 2**63 - 1}).get("DID")
+    refused = greeting_from(here, FakeSite(), **{member: 2**63})
     assert refused["type"].endswith("invalid_request")
     assert member in str(refused)
 
 
-def giving(other: Other, *tokens: Token) -> Callable[[Envelope], Any]:
+def giving(other: FakeSite, *tokens: Token) -> Callable[[Envelope], Any]:
     return lambda envelope: said(other) | {"Given": TokenList(tokens).document()}
 
 
@@ -295,7 +295,11 @@ def test_renewed_token_from_a_peer_replaces_the_old_one_and_others_are_ignored(h
     old = there.token(own, "/public", expires_ns=now_ns + 60 * NS)
     add_anchors("dms", provide=(old,))
     fresh = there.token(own, "/public", "/x", expires_ns=now_ns + 3600 * NS)
-    others = (there.token(own, "/y"), Other().token(own, "/public"), there.token(Other().did, "/public"))
+    others = (
+        there.token(own, "/y"),
+        FakeSite().token(own, "/public"),
+        there.token(FakeSite().did, "/public"),
+    )
     peer = known(there)
     for given in (others, (*others, fresh), (old,)):
         there.answer = giving(there, *given)

@@ -29,8 +29,8 @@ from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
 from node.peers.services import peers
-from tests.unit.node.doorway import Sender, content, house
-from tests.unit.node.other_site import ADDRESS, Other, reachable
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
+from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000
@@ -41,13 +41,13 @@ DAY = 86_400 * NS
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
 def there(here):
-    with reachable(Other()) as other:
+    with make_reachable(FakeSite()) as other:
         yield other
 
 
@@ -55,12 +55,12 @@ def invoke(identity, path, **payload):
     return invocation.invoke(identity=identity, path=path, payload=payload, source="rest").wire()
 
 
-def invited(here, **payload) -> InvitationLink:
+def create_invitation(here, **payload) -> InvitationLink:
     return InvitationLink.parse(invoke(here.root, INVITE, **payload)["Link"])
 
 
-def accepting(
-    here, link: InvitationLink, guest: Other, *, token: Token | None = None, **changes
+def accept_invitation(
+    here, link: InvitationLink, guest: FakeSite, *, token: Token | None = None, **changes
 ) -> dict[str, Any]:
     """Use a link at the door, as the guest's site does."""
     record = changes.pop("record", None) or guest.record()
@@ -73,14 +73,14 @@ def accepting(
     message = Sender(link.key).message(
         here.handle, joining.ACCEPT, payload, sender=Handle.from_key(link.key.public)
     )
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
-def hello(here, guest: Other) -> dict[str, Any]:
+def hello(here, guest: FakeSite) -> dict[str, Any]:
     message = Sender(guest.key).message(
         here.handle, "/public/hello", None, sender=Handle.from_key(guest.key.public)
     )
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
 def anchors(kind: str) -> list[tuple[str, str]]:
@@ -88,14 +88,14 @@ def anchors(kind: str) -> list[tuple[str, str]]:
     return [(token.issuer, token.subject) for token in (Token.parse(row.token) for row in rows)]
 
 
-def problem(document: dict[str, Any]) -> str:
+def get_problem_code(document: dict[str, Any]) -> str:
     return str(document.get("type", "")).rpartition(":")[2]
 
 
 def test_guest_joins_once_and_gets_the_offered_capabilities(here):
-    guest, link = Other(), invited(here, Can=["/test"], Note="lab")
-    assert problem(hello(here, guest)) == "not_authorized"
-    first = accepting(here, link, guest)
+    guest, link = FakeSite(), create_invitation(here, Can=["/test"], Note="lab")
+    assert get_problem_code(hello(here, guest)) == "not_authorized"
+    first = accept_invitation(here, link, guest)
     own = here.node.identity.did
     assert anchors("require") == [(own, guest.did)]
     assert anchors("provide") == [(guest.did, own)]
@@ -104,14 +104,14 @@ def test_guest_joins_once_and_gets_the_offered_capabilities(here):
     peer = Peer.objects.get()
     assert (peer.did, peer.via, peer.addresses) == (guest.did, "invited", [ADDRESS])
     # Asked again, after an answer that was lost: the same token, nothing twice.
-    assert accepting(here, link, guest)["Token"] == first["Token"]
+    assert accept_invitation(here, link, guest)["Token"] == first["Token"]
     assert Peer.objects.count() == TokenRow.objects.filter(subject=guest.did).count() == 1
-    assert problem(accepting(here, link, Other())) == "invitation_used"
+    assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_used"
     assert Invitation.objects.get().state == "used"
 
 
 def test_stored_invitation_and_audit_entry_hold_no_secret(here):
-    link = invited(here)
+    link = create_invitation(here)
     secret = link.key.marshal()
     row = Invitation.objects.get()
     assert secret.hex() not in str(row.__dict__)
@@ -120,13 +120,13 @@ def test_stored_invitation_and_audit_entry_hold_no_secret(here):
 
 
 def test_expired_and_withdrawn_links_are_refused_with_the_reason(here):
-    link = invited(here)
+    link = create_invitation(here)
     Invitation.objects.update(expires_at=timezone.now())
-    assert problem(accepting(here, link, Other())) == "invitation_expired"
-    ended = invited(here)
+    assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_expired"
+    ended = create_invitation(here)
     row = Invitation.objects.get(did=ended.holder)
     invoke(here.root, INVITE + "/end", ID=row.pk)
-    assert problem(accepting(here, ended, Other())) == "invitation_ended"
+    assert get_problem_code(accept_invitation(here, ended, FakeSite())) == "invitation_ended"
     assert not Peer.objects.exists()
 
 
@@ -142,15 +142,15 @@ def between(monkeypatch, module, name: str, happens: Callable[[], object]) -> No
 
 
 def test_only_one_of_concurrent_accept_and_withdraw_succeeds(here, monkeypatch):
-    link, late = invited(here), invited(here)
+    link, late = create_invitation(here), create_invitation(here)
     row = Invitation.objects.get(did=link.holder)
     end = INVITE + "/end"
     with monkeypatch.context() as patched:
         between(patched, joining, "_validate_received_token", lambda: invoke(here.root, end, ID=row.pk))
-        assert problem(accepting(here, link, Other())) == "invitation_ended"
+        assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_ended"
     assert not Peer.objects.exists()
     row = Invitation.objects.get(did=late.holder)
-    Invitation.objects.filter(pk=row.pk).update(used_at=timezone.now(), used_by=Other().did)
+    Invitation.objects.filter(pk=row.pk).update(used_at=timezone.now(), used_by=FakeSite().did)
     with pytest.raises(Refusal) as refused:
         joining.withdraw_site_invitation(Call(here.root, here.node, timezone.now()), row)
     assert refused.value.code == "invitation_used"
@@ -162,36 +162,36 @@ def test_invitation_is_valid_only_while_its_creator_may_grant_the_offer(here):
     assign_role(here.person.user, "host")
     link = InvitationLink.parse(invoke(here.person, INVITE, Can=["/test"])["Link"])
     save_role("host", ["/dms/node/peers"])
-    assert problem(accepting(here, link, Other())) == "invitation_ended"
+    assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_ended"
     save_role("host", ["/dms/node/peers", "/test"])
     User.objects.filter(pk=here.person.user_id).update(is_active=False)
-    assert problem(accepting(here, link, Other())) == "invitation_ended"
+    assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_ended"
     User.objects.filter(pk=here.person.user_id).update(is_active=True)
-    assert accepting(here, link, Other())["Token"]
+    assert accept_invitation(here, link, FakeSite())["Token"]
 
 
 def test_invitation_key_authorizes_no_other_behavior(here):
-    link = invited(here, Can=["/test"])
+    link = create_invitation(here, Can=["/test"])
     message = Sender(link.key).message(here.handle, "/test/echo", {"Text": "x"})
-    assert problem(content(invocation.receive(message.to_json()))) == "not_authorized"
+    assert get_problem_code(parse_reply(invocation.receive(message.to_json()))) == "not_authorized"
 
 
 def test_guest_with_an_insufficient_token_or_wrong_identity_is_refused(here):
-    link, guest = invited(here, Want=["/dms/node/hardware"]), Other()
+    link, guest = create_invitation(here, Want=["/dms/node/hardware"]), FakeSite()
     own = here.node.identity.did
     short = guest.token(own, *invitations.BASE_CAPABILITIES)
-    assert "/dms/node/hardware" in accepting(here, link, guest, token=short)["detail"]
-    other = Other().token(own, *link.asks)
-    assert problem(accepting(here, link, guest, token=other)) == "bad_token"
-    elsewhere = guest.token(Other().did, *link.asks)
-    assert problem(accepting(here, link, guest, token=elsewhere)) == "bad_token"
-    assert problem(accepting(here, link, guest, Proof="00")) == "bad_proof"
-    assert problem(accepting(here, link, guest, record=Other().record())) == "bad_proof"
+    assert "/dms/node/hardware" in accept_invitation(here, link, guest, token=short)["detail"]
+    other = FakeSite().token(own, *link.asks)
+    assert get_problem_code(accept_invitation(here, link, guest, token=other)) == "bad_token"
+    elsewhere = guest.token(FakeSite().did, *link.asks)
+    assert get_problem_code(accept_invitation(here, link, guest, token=elsewhere)) == "bad_token"
+    assert get_problem_code(accept_invitation(here, link, guest, Proof="00")) == "bad_proof"
+    assert get_problem_code(accept_invitation(here, link, guest, record=FakeSite().record())) == "bad_proof"
     own_record = peers.issue_own_address_record()
     assert isinstance(own_record, AddressRecord)
-    assert problem(accepting(here, link, guest, record=own_record)) == "own_invitation"
+    assert get_problem_code(accept_invitation(here, link, guest, record=own_record)) == "own_invitation"
     assert Invitation.objects.get().state == "open"
-    assert accepting(here, link, guest)["Token"]
+    assert accept_invitation(here, link, guest)["Token"]
 
 
 def test_inviter_cannot_offer_capabilities_they_lack(here):
@@ -206,7 +206,7 @@ def test_inviter_cannot_offer_capabilities_they_lack(here):
         assert refused.value.code == "too_much"
 
 
-def link_of(host: Other, **changes) -> InvitationLink:
+def make_link(host: FakeSite, **changes) -> InvitationLink:
     found: dict[str, Any] = {
         "did": host.did,
         "name": host.name,
@@ -220,7 +220,7 @@ def link_of(host: Other, **changes) -> InvitationLink:
     return InvitationLink(**found).sign(host.key)
 
 
-def welcoming(host: Other, here, **changes):
+def welcoming(host: FakeSite, here, **changes):
     """Answer like a site that has made the link."""
 
     def answer(envelope: Envelope):
@@ -235,11 +235,11 @@ def welcoming(host: Other, here, **changes):
 def test_joining_stores_all_anchors_on_the_joining_site(here, there):
     there.answer = welcoming(there, here)
     own = here.node.identity.did
-    shown = invoke(here.root, JOIN + "/preview", Link=link_of(there).text())
+    shown = invoke(here.root, JOIN + "/preview", Link=make_link(there).text())
     assert [given["path"] for given in shown["We"]] == list(invitations.BASE_CAPABILITIES)
     assert all(given["words"] for given in shown["They"])
     assert not Peer.objects.exists() and not there.seen
-    link = link_of(there)
+    link = make_link(there)
     for _ in range(2):
         assert invoke(here.root, JOIN, Link=link.text())["DID"] == there.did
     assert anchors("require") == [(own, there.did)]
@@ -257,10 +257,10 @@ def test_altered_link_is_refused_before_contacting_the_inviter(here, there, memb
     import base64
     import json
 
-    text = link_of(there).text()
+    text = make_link(there).text()
     address, _, packed = text.partition("#")
     document = json.loads(base64.urlsafe_b64decode(packed + "=" * (-len(packed) % 4)))
-    other = link_of(Other())
+    other = make_link(FakeSite())
     foreign = json.loads(base64.urlsafe_b64decode((other.text().partition("#")[2]) + "=="))
     changes = {
         "name": "x",
@@ -281,13 +281,13 @@ def test_altered_link_is_refused_before_contacting_the_inviter(here, there, memb
 
 def test_expired_own_and_overreaching_links_are_refused(here, there):
     with pytest.raises(Refusal) as refused:
-        invoke(here.root, JOIN, Link=link_of(there, expires_ns=time.time_ns() - 1).text())
+        invoke(here.root, JOIN, Link=make_link(there, expires_ns=time.time_ns() - 1).text())
     assert refused.value.code == "invitation_expired"
     with pytest.raises(Refusal) as refused:
-        invoke(here.root, JOIN, Link=invited(here).text())
+        invoke(here.root, JOIN, Link=create_invitation(here).text())
     assert refused.value.code == "own_invitation"
     with pytest.raises(Refusal) as refused:
-        invoke(here.root, JOIN, Link=link_of(there, asks=("/dms",)).text())
+        invoke(here.root, JOIN, Link=make_link(there, asks=("/dms",)).text())
     assert refused.value.code == "too_much"
     for nonsense in (
         "x",
@@ -305,14 +305,14 @@ def test_refused_join_revokes_the_token_it_issued(here, there):
 
     there.answer = no
     with pytest.raises(RefusedThere) as refused:
-        invoke(here.root, JOIN, Link=link_of(there).text())
+        invoke(here.root, JOIN, Link=make_link(there).text())
     assert refused.value.code == "invitation_used"
     row = TokenRow.objects.get(subject=there.did)
     assert row.revoked_at is not None
     assert not anchors("require") and not Peer.objects.exists()
     there.failures = [Unreachable("tls", "another certificate", again=True, lasting=True)]
     with pytest.raises(Refusal, match="another certificate") as refused:
-        invoke(here.root, JOIN, Link=link_of(there).text())
+        invoke(here.root, JOIN, Link=make_link(there).text())
     assert (refused.value.code, refused.value.members["step"]) == ("unreachable", "tls")
     assert TokenRow.objects.filter(subject=there.did).count() == 1
 
@@ -321,17 +321,17 @@ def test_join_fails_if_the_inviter_grants_less_than_the_link_offers(here, there)
     short = there.token(here.node.identity.did, "/public")
     there.answer = welcoming(there, here, Token=TokenList((short,)).document())
     with pytest.raises(Refusal) as refused:
-        invoke(here.root, JOIN, Link=link_of(there).text())
+        invoke(here.root, JOIN, Link=make_link(there).text())
     assert refused.value.code == "bad_token"
     assert not Peer.objects.exists()
 
 
 def test_removing_a_peer_takes_effect_immediately(here):
-    guest, link = Other(), invited(here)
-    accepting(here, link, guest)
+    guest, link = FakeSite(), create_invitation(here)
+    accept_invitation(here, link, guest)
     assert hello(here, guest)["DID"]
     assert invoke(here.root, END, DID=guest.did) == {"DID": guest.did, "Revoked": 1}
-    assert problem(hello(here, guest)) == "peer_ended"
+    assert get_problem_code(hello(here, guest)) == "peer_ended"
     assert not anchors("require") and not anchors("provide")
     assert not Peer.objects.exists() and not Outgoing.objects.exists()
     with pytest.raises(Refusal) as refused:
@@ -340,39 +340,39 @@ def test_removing_a_peer_takes_effect_immediately(here):
 
 
 def test_removed_peer_cannot_rejoin_with_its_old_link(here):
-    guest, link = Other(), invited(here)
-    accepting(here, link, guest)
+    guest, link = FakeSite(), create_invitation(here)
+    accept_invitation(here, link, guest)
     invoke(here.root, END, DID=guest.did)
-    assert problem(accepting(here, link, guest)) == "invitation_ended"
+    assert get_problem_code(accept_invitation(here, link, guest)) == "invitation_ended"
     assert not Peer.objects.exists() and not anchors("require")
-    accepting(here, invited(here), guest)
+    accept_invitation(here, create_invitation(here), guest)
     assert hello(here, guest)["DID"]
 
 
 def test_removing_a_peer_also_revokes_tokens_delegated_by_local_users(here):
-    guest = Other()
-    accepting(here, invited(here), guest)
+    guest = FakeSite()
+    accept_invitation(here, create_invitation(here), guest)
     services.grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(days=2))
     services.delegate_capabilities(here.person, guest.did, ["/test"], timedelta(days=1))
     assert invoke(here.root, END, DID=guest.did)["Revoked"] == 2
     message = Sender(guest.key).message(
         here.handle, "/test/echo", {"Text": "x"}, sender=Handle.from_key(guest.key.public)
     )
-    assert problem(content(invocation.receive(message.to_json()))) == "peer_ended"
+    assert get_problem_code(parse_reply(invocation.receive(message.to_json()))) == "peer_ended"
 
 
 def test_revoking_the_membership_token_denies_the_peer(here):
     """Its own signature counts by the require anchor, which is that very token."""
-    guest = Other()
-    accepting(here, invited(here), guest)
+    guest = FakeSite()
+    accept_invitation(here, create_invitation(here), guest)
     assert hello(here, guest)["DID"]
     services.revoke_issued_token(TokenRow.objects.get(subject=guest.did))
-    assert problem(hello(here, guest)) == "not_authorized"
+    assert get_problem_code(hello(here, guest)) == "not_authorized"
 
 
 def test_renewed_membership_token_is_sent_to_the_peer(here):
-    guest = Other()
-    accepting(here, invited(here), guest)
+    guest = FakeSite()
+    accept_invitation(here, create_invitation(here), guest)
     row = TokenRow.objects.get(subject=guest.did)
     invoke(here.root, "/dms/cap/renew", ID=row.pk)
     (anchor,) = Anchor.objects.filter(kind="require")
@@ -382,11 +382,11 @@ def test_renewed_membership_token_is_sent_to_the_peer(here):
     message = Sender(guest.key).message(
         here.handle, "/public/hello", {"Time": time.time_ns()}, sender=Handle.from_key(guest.key.public)
     )
-    said = content(invocation.receive(message.to_json()))
+    said = parse_reply(invocation.receive(message.to_json()))
     assert TokenList.from_document(said["Given"]).tokens == (fresh,)
 
 
 def test_identity_of_an_invitation_key_is_named_after_its_purpose(here):
     for note, name in (("physics", "invitation for physics"), ("", "an invitation")):
-        link = invited(here, Note=note)
+        link = create_invitation(here, Note=note)
         assert Identity.objects.get(did=link.holder).name == name

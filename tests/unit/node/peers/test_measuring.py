@@ -15,15 +15,15 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
 from node.peers.services.peers import upsert_peer
-from tests.support.tls_proxy import tls_proxy
-from tests.unit.node.doorway import house
-from tests.unit.node.other_site import Other, reachable
+from tests.support.tls_proxy import run_tls_proxy
+from tests.unit.node.doorway import create_local_site
+from tests.unit.node.other_site import FakeSite, make_reachable
 from workers.transport.https import HttpsTransport
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
 
-class Wide(Other):
+class Wide(FakeSite):
     """A way that can be measured."""
 
     def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
@@ -32,8 +32,8 @@ class Wide(Other):
 
 @pytest.fixture
 def peer() -> Iterator[Peer]:
-    other = Other()
-    with house(), reachable(other):
+    other = FakeSite()
+    with create_local_site(), make_reachable(other):
         found = upsert_peer(other.record(), "https")
         multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{other.key.public.peer_id()}"
         Peer.objects.filter(pk=found.pk).update(
@@ -89,8 +89,8 @@ def test_site_with_a_self_signed_certificate_can_be_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(OUTSIDE.transports, "https", HttpsTransport())
-    other = Other()
-    with house(), answering() as upstream, tls_proxy(tmp_path) as proxy:
+    other = FakeSite()
+    with create_local_site(), answering() as upstream, run_tls_proxy(tmp_path) as proxy:
         proxy.upstream = upstream
         address = f"https://127.0.0.1:{proxy.port}"
         upsert_peer(other.record(addresses=[address], tls=proxy.fingerprint), "https")

@@ -17,9 +17,9 @@ from node.models import Peer
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, house
-from tests.unit.node.host_seen import host_sees, seen_of, sites_make
-from tests.unit.node.other_site import ADDRESS, Other, reachable
+from tests.unit.node.doorway import Sender, create_local_site
+from tests.unit.node.host_seen import create_known_sites, install_fake_host, make_fake_host
+from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 LIST, SELF, PING = "/dms/node/peers/list", "/dms/node/peers/self", "/dms/node/peers/ping"
@@ -29,13 +29,13 @@ INVOKE, DELIVER, BROADCAST = (f"/dms/node/peers/{verb}" for verb in ("invoke", "
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765, https://dms.example.org")
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
 def there(here):
-    with reachable(Other(lambda envelope: {"Heard": envelope.payload()})) as other:
+    with make_reachable(FakeSite(lambda envelope: {"Heard": envelope.payload()})) as other:
         yield other
 
 
@@ -72,9 +72,9 @@ def test_known_sites_are_listed_only_for_authorized_users(here, there):
 
 
 def test_rest_and_pages_show_the_same_peer_data(here):
-    (peer,) = peers = sites_make(1)
+    (peer,) = peers = create_known_sites(1)
     client = Client(headers={"authorization": f"Bearer {create_api_token(here.root.user, 'test')}"})
-    with host_sees(seen_of(peers)):
+    with install_fake_host(make_fake_host(peers)):
         expected = take_network_snapshot().build_peer_status(peer)
         said = client.get(f"/api/v1/peers/{peer.did}").json()
         assert client.get("/api/v1/peers/").json()["items"] == [said]
@@ -84,8 +84,8 @@ def test_rest_and_pages_show_the_same_peer_data(here):
 
 
 def test_peer_list_is_paginated_and_names_relays_from_other_pages(here):
-    peers = sites_make(14)
-    with host_sees(seen_of(peers)):
+    peers = create_known_sites(14)
+    with install_fake_host(make_fake_host(peers)):
         whole = invoke(here.root, LIST)
         page = invoke(here.root, LIST, Limit=5, Offset=10)
     assert (len(whole["Peers"]), whole["Total"]) == (14, 14)

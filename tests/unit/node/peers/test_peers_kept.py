@@ -18,8 +18,8 @@ from node.peers.rules.delivery import DeliveryStep, Unreachable
 from node.peers.services import hello, host, network, outgoing, sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, content, house
-from tests.unit.node.other_site import ADDRESS, NS, Other, reachable
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
+from tests.unit.node.other_site import ADDRESS, NS, FakeSite, make_reachable
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CONNECT, STATUS = "/dms/node/peers/connect", "/dms/node/status"
@@ -30,13 +30,13 @@ OUTGOING = "/dms/node/peers/outgoing"
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
 def there(here):
-    other = Other()
+    other = FakeSite()
 
     def greets(envelope):
         return {
@@ -47,7 +47,7 @@ def there(here):
         }
 
     other.answer = greets
-    with reachable(other):
+    with make_reachable(other):
         yield other
 
 
@@ -55,7 +55,7 @@ def invoke(here, path, **payload):
     return invocation.invoke(identity=here.root, path=path, payload=payload, source="rest").wire()
 
 
-def known(other: Other) -> Peer:
+def known(other: FakeSite) -> Peer:
     return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
@@ -67,10 +67,10 @@ def wakes(monkeypatch):
     return seen
 
 
-def greets_here(here, other: Other, **more):
+def greets_here(here, other: FakeSite, **more):
     payload = {"Time": time.time_ns(), "Record": other.record().document(), "Version": "9.9"} | more
     message = Sender(other.key).trusted().message(here.handle, "/public/hello", payload)
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
 def test_a_new_site_is_connected_by_its_address_and_known_afterwards(here, there):
@@ -92,7 +92,7 @@ def test_peer_connected_automatically_is_stored_only_after_its_hello_is_accepted
 
 
 def test_sites_that_never_answered_are_dialled_last(here):
-    never, seen = (Other() for _ in range(2))
+    never, seen = (FakeSite() for _ in range(2))
     for other in (never, seen):
         address = f"/ip4/192.0.2.1/tcp/9000/p2p/{other.actor.host}"
         upsert_peer(other.record(addresses=[address]), Peer.Via.JOINED)
@@ -101,7 +101,7 @@ def test_sites_that_never_answered_are_dialled_last(here):
 
 
 def test_all_known_sites_are_passed_to_the_libp2p_host(here):
-    one = known(Other())
+    one = known(FakeSite())
     count = NUMBERS.p2p_wanted_max + 1
     addresses = [[f"/ip4/192.0.2.1/tcp/9000/p2p/{number}"] for number in range(count)]
     Peer.objects.bulk_create(
@@ -147,7 +147,7 @@ def test_node_state_is_reported_without_secrets(here):
 
 
 def test_hello_with_new_information_triggers_a_hello_in_return(here, monkeypatch):
-    seen, other = wakes(monkeypatch), Other()
+    seen, other = wakes(monkeypatch), FakeSite()
     greets_here(here, other)
     (peer,) = Peer.objects.all()
     assert seen == [(hello.GREET_BACK, (peer.pk,))]
@@ -208,7 +208,7 @@ def test_blocked_site_is_refused_with_the_reason_and_never_contacted(here, there
 
 def test_blocking_a_site_does_not_block_nodes_that_it_falsely_claims(here, there):
     """A site says itself which nodes it has, and may name anybody's."""
-    innocent = Other(name="innocent")
+    innocent = FakeSite(name="innocent")
     upsert_peer(there.record(peers={innocent.actor.host: innocent.did}), Peer.Via.JOINED)
     assert "DID" in greets_here(here, innocent)
     invoke(here, BLOCK, DID=there.did)
@@ -218,7 +218,7 @@ def test_blocking_a_site_does_not_block_nodes_that_it_falsely_claims(here, there
 
 def test_undelivered_message_is_kept_for_inspection_and_retry(here, there):
     peer = known(there)
-    issuer = Other()
+    issuer = FakeSite()
     token = issuer.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")
     outgoing.enqueue_revocations([token])
     there.failures = [Unreachable("connect", "no connection", again=True)]

@@ -22,9 +22,18 @@ from node.peers.services import reachability
 from node.peers.services.invitations import ACCEPT
 from node.peers.services.peers import record_peer_event
 from node.site.rules import list_invitation_warnings, list_site_invitation_warnings
-from tests.unit.node.doorway import Sender, content
-from tests.unit.node.other_site import Other
-from tests.unit.node.peers.test_joining import JOIN, accepting, here, invited, invoke, link_of, problem, there
+from tests.unit.node.doorway import Sender, parse_reply
+from tests.unit.node.other_site import FakeSite
+from tests.unit.node.peers.test_joining import (
+    JOIN,
+    accept_invitation,
+    create_invitation,
+    get_problem_code,
+    here,
+    invoke,
+    make_link,
+    there,
+)
 
 __all__ = ["here", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -35,7 +44,7 @@ CONNECT = "`./dms machines connection anywhere`"
 ENDPOINT = EndpointAddress("a" * 64)
 
 
-def join_pool(here, there: Other, *, version: str = "0.6.0", callback: Any = True) -> dict[str, Any]:
+def join_pool(here, there: FakeSite, *, version: str = "0.6.0", callback: Any = True) -> dict[str, Any]:
     """Join a site on another machine. `callback` is its response to the callback, or the refusal that it raises."""
 
     def answer(envelope: Envelope) -> dict[str, Any]:
@@ -53,15 +62,15 @@ def join_pool(here, there: Other, *, version: str = "0.6.0", callback: Any = Tru
 
     there.answer = answer
     return invoke(
-        here.root, JOIN, Link=link_of(there, addresses=(REMOTE,), offers=POOLED, asks=POOLED).text()
+        here.root, JOIN, Link=make_link(there, addresses=(REMOTE,), offers=POOLED, asks=POOLED).text()
     )
 
 
-def request_callback(here, guest: Other) -> dict[str, Any]:
+def request_callback(here, guest: FakeSite) -> dict[str, Any]:
     message = Sender(guest.key).message(
         here.handle, reachability.CALLBACK, None, sender=Handle.from_key(guest.key.public)
     )
-    return content(invocation.receive(message.to_json()))
+    return parse_reply(invocation.receive(message.to_json()))
 
 
 def refuse_connections(count: int = 1) -> list[Exception]:
@@ -108,7 +117,7 @@ def test_callback_without_a_result_is_no_failure(here, there, monkeypatch, callb
 
 def test_doctor_reports_a_pooled_site_that_cannot_be_reached_and_skips_other_sites(here, there):
     join_pool(here, there)
-    accepting(here, invited(here), Other(name="not pooled"))
+    accept_invitation(here, create_invitation(here), FakeSite(name="not pooled"))
     there.failures = refuse_connections()
     (site,) = check_connections(invoke(here.root, CHECK))[1:]
     assert (site.ok, site.detail) == (False, "this site cannot reach there (no route to 10.1.2.3)")
@@ -116,18 +125,18 @@ def test_doctor_reports_a_pooled_site_that_cannot_be_reached_and_skips_other_sit
 
 
 def test_callback_returns_only_whether_the_caller_was_reached(here, there):
-    accepting(here, invited(here), there)
+    accept_invitation(here, create_invitation(here), there)
     assert request_callback(here, there) == {"Reached": True}
     there.failures = refuse_connections()
     assert request_callback(here, there) == {"Reached": False}
 
 
 def test_callbacks_are_limited_and_only_for_known_sites(here, there):
-    assert problem(request_callback(here, there)) == "not_authorized"
+    assert get_problem_code(request_callback(here, there)) == "not_authorized"
     with pytest.raises(Refusal, match="only a site that this one knows"):
         invoke(here.root, reachability.CALLBACK)
-    accepting(here, invited(here), there)
-    outcomes = [problem(request_callback(here, there)) for _ in range(5)]
+    accept_invitation(here, create_invitation(here), there)
+    outcomes = [get_problem_code(request_callback(here, there)) for _ in range(5)]
     assert outcomes == ["", "", "", "", "rate_limit_exceeded"]
     assert len(there.seen) == 4
 
@@ -135,7 +144,7 @@ def test_callbacks_are_limited_and_only_for_known_sites(here, there):
 def test_join_with_a_loopback_link_names_the_cause_and_keeps_no_token(here, there):
     there.failures = [Unreachable("protocol", "another site answers", again=True, lasting=True)]
     with pytest.raises(Refusal) as refused:
-        invoke(here.root, JOIN, Link=link_of(there).text())
+        invoke(here.root, JOIN, Link=make_link(there).text())
     assert refused.value.code == "unreachable"
     assert refused.value.detail.startswith(
         "the link points to 127.0.0.1, so it works only on the machine of there"
@@ -163,7 +172,7 @@ def test_join_with_a_loopback_link_names_the_cause_and_keeps_no_token(here, ther
     ],
 )
 def test_failed_join_says_which_side_has_to_act(endpoint, own_mode, advice):
-    link = link_of(Other(), addresses=(REMOTE,), endpoint=endpoint)
+    link = make_link(FakeSite(), addresses=(REMOTE,), endpoint=endpoint)
     assert advice in explain_join_failure(link, own_mode, Unreachable("connect", "no route")).hint
 
 

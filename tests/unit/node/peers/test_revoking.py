@@ -22,8 +22,8 @@ from node.network.admission import REVOCATION, AdmissionLimits, GossipAdmission,
 from node.outside import OUTSIDE
 from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
-from tests.unit.node.doorway import Sender, content, house
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
+from tests.unit.node.other_site import FakeSite
 from workers.p2p.loop.broadcasts.envelopes import BroadcastInspector
 from workers.p2p.site import SiteCalls
 
@@ -56,7 +56,7 @@ def topic(monkeypatch):
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
@@ -69,7 +69,7 @@ def woken(monkeypatch):
     return seen
 
 
-def revoked_by(other: Other) -> Token:
+def revoked_by(other: FakeSite) -> Token:
     return issue_revocation(other.key, other.token(SUBJECT, "/public"))
 
 
@@ -82,21 +82,21 @@ def gossip(*tokens: Token, **more: Any) -> Envelope:
 
 
 def test_own_revocations_are_gossiped_at_once_and_others_after_a_delay(here, woken):
-    there = revoked_by(Other())
+    there = revoked_by(FakeSite())
     accept_revocations([there])
     ((keys, pause_s),) = woken
     assert keys == [there.key]
     assert 0 < pause_s <= 3
-    org = Other()
+    org = FakeSite()
     Context.objects.create(name="org", did=org.did, key_name="org")
-    for own in (Other(key=here.key), org):
+    for own in (FakeSite(key=here.key), org):
         mine = revoked_by(own)
         accept_revocations([mine])
         assert woken.pop() == ([mine.key], 0.0)
 
 
 def test_receiver_stores_gossiped_revocations(here, topic):
-    tokens = [revoked_by(Other()) for _ in range(3)]
+    tokens = [revoked_by(FakeSite()) for _ in range(3)]
     accept_revocations(tokens)
     keys = [token.key for token in tokens]
     assert revoking.gossip_revocations(keys) == 3
@@ -107,7 +107,7 @@ def test_receiver_stores_gossiped_revocations(here, topic):
 
 
 def test_revocation_received_by_gossip_is_not_republished(here, topic):
-    token = revoked_by(Other())
+    token = revoked_by(FakeSite())
     SiteCalls(lambda addresses: None).receive_gossip(gossip(token).to_json(), "12D3KooWx")
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE, key=token.key).exists()
     assert revoking.gossip_revocations([token.key]) == 0
@@ -115,13 +115,13 @@ def test_revocation_received_by_gossip_is_not_republished(here, topic):
 
 
 def test_revocation_is_gossiped_only_once(here, topic):
-    token = revoked_by(Other())
+    token = revoked_by(FakeSite())
     accept_revocations([token])
     assert [revoking.gossip_revocations([token.key]) for _ in range(2)] == [1, 0]
 
 
 def test_gossip_from_unknown_site_is_not_stored_and_does_not_block_publishing(here, topic):
-    token = revoked_by(Other())
+    token = revoked_by(FakeSite())
     stranger = Sender().message(None, REVOKE, {"Token": TokenList((token,)).document()}, topic=REVOCATION)
     SiteCalls(lambda addresses: None).receive_gossip(stranger.to_json(), "12D3KooWx")
     assert not Anchor.objects.filter(key=token.key).exists()
@@ -136,18 +136,18 @@ def judged(envelope: Envelope):
 
 
 def test_gossip_validation_rejects_forged_revocation(here):
-    good = revoked_by(Other())
+    good = revoked_by(FakeSite())
     assert judged(gossip(good)).verdict is GossipVerdict.ACCEPT
-    forged = replace(good, issuer=Other().did)
+    forged = replace(good, issuer=FakeSite().did)
     found = judged(gossip(good, forged))
     assert (found.verdict, found.check) == (GossipVerdict.REJECT, "content")
-    grant = Other().token(SUBJECT, "/public")
+    grant = FakeSite().token(SUBJECT, "/public")
     assert "not a revocation" in judged(gossip(grant)).message
 
 
 def test_large_batch_is_split_into_several_messages(here, topic, monkeypatch):
     monkeypatch.setattr(revoking, "BATCH_MAX", 2)
-    tokens = [revoked_by(Other()) for _ in range(5)]
+    tokens = [revoked_by(FakeSite()) for _ in range(5)]
     accept_revocations(tokens)
     assert revoking.gossip_revocations([token.key for token in tokens]) == 5
     assert len(topic.told) == 3
@@ -155,7 +155,7 @@ def test_large_batch_is_split_into_several_messages(here, topic, monkeypatch):
 
 
 def test_invalid_revocations_are_not_stored(here):
-    other = Other()
+    other = FakeSite()
     invocation.receive(gossip(replace(revoked_by(other), issuer=SUBJECT)).to_json())
     assert not Anchor.objects.filter(kind=Anchor.Kind.REVOKE).exists()
 
@@ -163,7 +163,7 @@ def test_invalid_revocations_are_not_stored(here):
 def brings(here, sender: Sender, *tokens: Token) -> int:
     """Let a site that may tell of revocations, and no more, bring some; return how many were kept."""
     message = sender.message(here.handle, REVOKE, {"Token": TokenList(tokens).document()})
-    return int(content(invocation.receive(message.to_json()))["Added"])
+    return int(parse_reply(invocation.receive(message.to_json()))["Added"])
 
 
 def let_in(here) -> Sender:
@@ -181,23 +181,23 @@ def test_revocation_limit_applies_per_sending_site(here, monkeypatch):
     """Keys that nobody knows cost nothing to make, so what they sign takes the share of who brings it."""
     bounds(monkeypatch, issuer=3, others=2)
     flooder, member = let_in(here), let_in(here)
-    assert brings(here, flooder, *(revoked_by(Other()) for _ in range(5))) == 2
-    assert brings(here, flooder, revoked_by(Other())) == 0
-    assert brings(here, flooder, *(revoked_by(Other(key=flooder.key)) for _ in range(5))) == 3
+    assert brings(here, flooder, *(revoked_by(FakeSite()) for _ in range(5))) == 2
+    assert brings(here, flooder, revoked_by(FakeSite())) == 0
+    assert brings(here, flooder, *(revoked_by(FakeSite(key=flooder.key)) for _ in range(5))) == 3
     # Whoever is known here is heard all the same, through the flooder, too; and others bring what they did before.
-    assert brings(here, flooder, revoked_by(Other(key=member.key))) == 1
-    assert brings(here, member, revoked_by(Other())) == 1
+    assert brings(here, flooder, revoked_by(FakeSite(key=member.key))) == 1
+    assert brings(here, member, revoked_by(FakeSite())) == 1
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE).count() == 7
 
 
 def test_unknown_senders_share_one_limit(here, monkeypatch):
     bounds(monkeypatch, issuer=3, others=2)
-    kept = [accept_revocations([revoked_by(Other())], by=Other().did) for _ in range(4)]
+    kept = [accept_revocations([revoked_by(FakeSite())], by=FakeSite().did) for _ in range(4)]
     assert kept == [1, 1, 0, 0]
 
 
 def test_own_revocations_are_exempt_from_limits(here, monkeypatch):
     bounds(monkeypatch, issuer=0, others=0)
-    own = [revoked_by(Other(key=here.key)) for _ in range(3)]
-    assert accept_revocations(own, by=Other().did) == 3
+    own = [revoked_by(FakeSite(key=here.key)) for _ in range(3)]
+    assert accept_revocations(own, by=FakeSite().did) == 3
     assert all(token.key in get_site_context().anchors.revoked for token in own)

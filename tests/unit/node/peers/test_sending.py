@@ -18,9 +18,9 @@ from node.peers.rules.addresses import AddressRecord, append_certificate_pin
 from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.services import sending
 from node.peers.services.peers import upsert_peer
-from tests.support.tls_proxy import tls_proxy
-from tests.unit.node.doorway import house
-from tests.unit.node.other_site import ADDRESS, Other, reachable
+from tests.support.tls_proxy import run_tls_proxy
+from tests.unit.node.doorway import create_local_site
+from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
 from workers.transport import https
 from workers.transport.https import HttpsTransport
 
@@ -33,13 +33,13 @@ IP_MINTTL = 21
 
 @pytest.fixture
 def here():
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
 def there(here):
-    with reachable(Other(lambda envelope: {"Heard": envelope.payload()})) as other:
+    with make_reachable(FakeSite(lambda envelope: {"Heard": envelope.payload()})) as other:
         yield other
 
 
@@ -61,7 +61,7 @@ def only_pauses_take_time(monkeypatch):
     monkeypatch.setattr(sending, "time", Clock())
 
 
-def known(other: Other) -> Peer:
+def known(other: FakeSite) -> Peer:
     return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
@@ -75,7 +75,7 @@ def test_answer_from_a_known_site_marks_it_reachable(there):
 
 
 def test_unknown_site_fails_at_the_address_step(here):
-    stranger = Other()
+    stranger = FakeSite()
     with pytest.raises(Unreachable) as missing:
         sending.resolve_peer_destination(stranger.did)
     assert missing.value.step == "address"
@@ -267,7 +267,7 @@ def test_plain_server_fails_at_tls_step_and_silent_server_at_answer_step():
 
 def test_certificate_is_accepted_when_its_authority_is_trusted(tmp_path, monkeypatch):
     served = Served(http("200 OK", b"{}"))
-    with tls_proxy(tmp_path) as proxy:
+    with run_tls_proxy(tmp_path) as proxy:
         proxy.upstream = ("127.0.0.1", served.port)
         address = f"https://localhost:{proxy.port}"
         assert failure(address).step == "tls"
@@ -293,7 +293,7 @@ def test_source_address_is_stored_only_from_the_sites_own_signed_answer(there, m
     monkeypatch.setattr(
         there,
         "send_envelope",
-        lambda *given: ResponseBytes.from_origin(Other().send_envelope(*given), "nas", "10.0.0.9"),
+        lambda *given: ResponseBytes.from_origin(FakeSite().send_envelope(*given), "nas", "10.0.0.9"),
     )
     with pytest.raises(Unreachable, match="somebody else answers"):
         sending.invoke_peer(sending.build_peer_destination(peer), "/test/x", {})
@@ -337,7 +337,7 @@ def test_another_site_at_the_address_counts_as_unreachable_and_shows_no_identifi
 
 def test_self_signed_certificate_is_accepted_by_its_pinned_fingerprint(tmp_path):
     served = Served(http("200 OK", b"{}"))
-    with tls_proxy(tmp_path) as proxy:
+    with run_tls_proxy(tmp_path) as proxy:
         proxy.upstream = ("127.0.0.1", served.port)
         address = f"https://127.0.0.1:{proxy.port}"
         assert (

@@ -17,8 +17,8 @@ from node.peers.services import parallel, sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import record_peer_seen, upsert_peer
 from node.peers.services.sending import PeerRequest, PeerResponse, ask_many, build_peer_destination
-from tests.unit.node.doorway import house
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import create_local_site
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -27,7 +27,7 @@ class Street:
     """Several sites, one behind each port; all wait for one another before they answer, if told to."""
 
     def __init__(self, count: int) -> None:
-        self.sites = [Other(name=f"site {i}") for i in range(count)]
+        self.sites = [FakeSite(name=f"site {i}") for i in range(count)]
         self.gate: threading.Barrier | None = None
         self.connections: set[bool] = set()
 
@@ -53,7 +53,7 @@ class Street:
 
 @pytest.fixture
 def street():
-    with house():
+    with create_local_site():
         kept, street = OUTSIDE.transports, Street(6)
         OUTSIDE.transports = {**kept, "https": street}
         yield street

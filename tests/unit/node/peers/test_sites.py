@@ -12,30 +12,30 @@ from node.models import Node, Peer
 from node.peers.selectors.names import SiteNames, derive_peer_identity_name, get_site_name
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import choose_remote_node_name
-from tests.unit.node.doorway import House, house
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 
 @pytest.fixture
-def here() -> Iterator[House]:
-    with house() as made:
+def here() -> Iterator[LocalSite]:
+    with create_local_site() as made:
         yield made
 
 
 def learned(name: str) -> Peer:
-    return upsert_peer(Other(name=name).record(), Peer.Via.JOINED)
+    return upsert_peer(FakeSite(name=name).record(), Peer.Via.JOINED)
 
 
-def test_site_name_is_its_announced_name_or_else_its_did(here: House) -> None:
+def test_site_name_is_its_announced_name_or_else_its_did(here: LocalSite) -> None:
     lab, nameless = learned("lab"), learned("")
     assert (get_site_name(lab.did), get_site_name(nameless.did)) == ("lab", nameless.did)
     assert (get_site_name("did:key:zNobody"), get_site_name("")) == ("did:key:zNobody", "")
     assert derive_peer_identity_name("did:key:zNobodyKnownHere") == "odyKnownHere"
 
 
-def test_sites_with_the_same_name_get_a_did_suffix(here: House) -> None:
+def test_sites_with_the_same_name_get_a_did_suffix(here: LocalSite) -> None:
     own = Node.objects.get().name
     one, other, same = learned("lab"), learned("Lab"), learned(own)
     names = SiteNames()
@@ -47,8 +47,8 @@ def test_sites_with_the_same_name_get_a_did_suffix(here: House) -> None:
     )
 
 
-def test_identity_of_a_peer_follows_its_site_name(here: House) -> None:
-    other = Other(name="lab")
+def test_identity_of_a_peer_follows_its_site_name(here: LocalSite) -> None:
+    other = FakeSite(name="lab")
     assert ensure_peer_identity(other.did, derive_peer_identity_name).name == other.did[-12:]
     upsert_peer(other.record(), Peer.Via.HELLO)
     assert Identity.objects.get(did=other.did).name == "lab"
@@ -58,8 +58,8 @@ def test_identity_of_a_peer_follows_its_site_name(here: House) -> None:
     assert ensure_peer_identity(known.did, derive_peer_identity_name).name == "chemistry"
 
 
-def test_peer_cannot_rename_a_user_or_node_identity(here: House) -> None:
-    other = Other(name="admin")
+def test_peer_cannot_rename_a_user_or_node_identity(here: LocalSite) -> None:
+    other = FakeSite(name="admin")
     Identity.objects.create(did=other.did, kind=Identity.Kind.USER, name="alice")
     upsert_peer(other.record(), Peer.Via.JOINED)
     assert Identity.objects.get(did=other.did).name == "alice"

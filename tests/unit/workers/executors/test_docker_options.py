@@ -12,7 +12,7 @@ from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.translate import translate_compose
 from node.allowance.rules import ALLOWANCES
-from tests.unit.workers.executors.test_docker_spec import AROUND, request
+from tests.unit.workers.executors.test_docker_spec import AROUND, make_request
 from workers.executors.docker.rules import container, state
 from workers.executors.docker.rules.healthcheck import parse_image_healthcheck
 from workers.executors.docker.starting.resumptions import fingerprint_container
@@ -35,7 +35,7 @@ def made(option: str, **changes: Any) -> dict[str, Any]:
     assert result.ensemble is not None, result.errors
     assert not result.warnings
     params = result.ensemble.allocations["web"].workload.document()
-    document = container.build_container_document(request(params=params, **changes), AROUND)
+    document = container.build_container_document(make_request(params=params, **changes), AROUND)
     return document | document["HostConfig"]
 
 
@@ -138,7 +138,7 @@ def test_with_default_rights_only_the_listed_capabilities_are_dropped(
 
 
 def test_kept_container_is_not_reused_with_different_rights() -> None:
-    assert fingerprint_container(request(default_rights=True)) != fingerprint_container(request())
+    assert fingerprint_container(make_request(default_rights=True)) != fingerprint_container(make_request())
 
 
 def test_one_device_can_be_allowed_alone() -> None:
@@ -151,7 +151,7 @@ def test_one_device_can_be_allowed_alone() -> None:
     )
     assert "./dms machines allow devices /dev/sda --for NAME" in refused.hint
     config = container.build_container_document(
-        request(params=params, allowances=frozenset(allowed)), AROUND
+        make_request(params=params, allowances=frozenset(allowed)), AROUND
     )["HostConfig"]
     assert [device["PathOnHost"] for device in config["Devices"]] == ["/dev/dri"]
 
@@ -167,7 +167,7 @@ def test_user_labels_cannot_override_site_labels() -> None:
     assert made('labels: ["a=b=c"]')["Labels"]["a"] == "b=c"
     assert "traefik.enable" not in made("labels: {traefik.enable: true}", of_other_site=True)["Labels"]
     direct = {"image": "app", "labels": {"dms.node": "another"}}
-    assert container.build_container_labels(request(params=direct))["dms.node"] == "did:key:n"
+    assert container.build_container_labels(make_request(params=direct))["dms.node"] == "did:key:n"
 
 
 @pytest.mark.parametrize(
@@ -218,7 +218,7 @@ def test_image_healthcheck_is_converted_to_a_dms_health_check(
 ) -> None:
     found = parse_image_healthcheck(config)
     assert found == (expected and {"type": "command", "on_unhealthy": "keep"} | expected)
-    document = container.build_container_document(request(), AROUND, check=found)
+    document = container.build_container_document(make_request(), AROUND, check=found)
     assert document["Healthcheck"] == {"Test": ["NONE"]}
     marks = {"State": {"Status": "running"}, "Config": {"Labels": document["Labels"]}}
     assert state.parse_inspected_container(marks).image_check == found
@@ -226,6 +226,6 @@ def test_image_healthcheck_is_converted_to_a_dms_health_check(
 
 def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
     ensemble = translate_compose("services: {web: {image: app, cpuset: '0-1'}}").ensemble
-    asked = request(workload=ensemble.allocations["web"].workload)
+    asked = make_request(workload=ensemble.allocations["web"].workload)
     assert container.build_container_document(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
     assert "cpuset" in RequestedEnsemble.from_ensemble(ensemble).later_features

@@ -21,7 +21,7 @@ AROUND = container.HostSettings(
 )
 
 
-def request(**changes: Any) -> ExecutionRequest:
+def make_request(**changes: Any) -> ExecutionRequest:
     values: dict[str, Any] = {
         "execution_id": "e",
         "allocation_id": "d_n.a",
@@ -44,7 +44,7 @@ def test_container_config_has_the_requested_ports_mounts_and_limits() -> None:
     ports = (PortBinding(20000, 80), PortBinding(20001, 80), PortBinding(20000, 53, "udp"))
     mounts = (Mount(Path("/v/data"), "/data", True),)
     document = container.build_container_document(
-        request(ports=ports, mounts=mounts, hosts={"db": "10.0.0.2"}), AROUND
+        make_request(ports=ports, mounts=mounts, hosts={"db": "10.0.0.2"}), AROUND
     )
     config = document["HostConfig"]
     assert config["PortBindings"] == {
@@ -61,7 +61,7 @@ def test_container_config_has_the_requested_ports_mounts_and_limits() -> None:
 
 @given(cpu=st.integers(0, 10_000), ram=st.integers(0, 1 << 40))
 def test_every_container_gets_resource_limits_and_no_privileges(cpu: int, ram: int) -> None:
-    config = container.build_container_document(request(cpu_centicores=cpu, ram_bytes=ram), AROUND)[
+    config = container.build_container_document(make_request(cpu_centicores=cpu, ram_bytes=ram), AROUND)[
         "HostConfig"
     ]
     assert config["NanoCpus"] > 0 and config["Memory"] == config["MemorySwap"] >= container.RAM_MIN_BYTES
@@ -86,15 +86,15 @@ def test_privileged_options_require_an_allowance() -> None:
         "pid": "host",
     }
     with pytest.raises(ExecutorError) as refusal:
-        container.require_confinement(request(params=asked))
+        container.require_confinement(make_request(params=asked))
     assert refusal.value.cause is Cause.CONFINEMENT
     for word in ("privileged", "cap_add", "network_mode", "pid"):
         assert word in refusal.value.detail
     # Even without that check nothing of it reaches the engine.
-    config = container.build_container_document(request(params=asked), AROUND)["HostConfig"]
+    config = container.build_container_document(make_request(params=asked), AROUND)["HostConfig"]
     assert not {"Privileged", "PidMode", "CapAdd"} & set(config) and config["NetworkMode"] == "dms-net"
     allowed = frozenset({"privileged", "kernel_capabilities", "host_namespaces"})
-    document = container.build_container_document(request(params=asked, allowances=allowed), AROUND)
+    document = container.build_container_document(make_request(params=asked, allowances=allowed), AROUND)
     config = document["HostConfig"]
     assert config["Privileged"] and config["CapAdd"] == ["NET_RAW"]
     assert (config["NetworkMode"], config["PidMode"]) == ("host", "host")
@@ -120,7 +120,7 @@ def test_entrypoint_and_cmd_combine_as_in_docker(
 
 def test_a_container_without_an_image_is_refused() -> None:
     with pytest.raises(ExecutorError, match="execution.image"):
-        container.build_container_document(request(params={}), AROUND)
+        container.build_container_document(make_request(params={}), AROUND)
 
 
 def gpu(vendor: str, **fields: Any) -> dict[str, Any]:

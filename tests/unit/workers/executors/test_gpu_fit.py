@@ -10,7 +10,8 @@ from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.launch.doctor.gpu import check_gpu_suspend, check_toolkit_version
 from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import NVIDIA_HOOK
-from tests.unit.workers.executors.test_nvidia import emulated, gpu
+from tests.support.nvidia import emulate_driver
+from tests.unit.workers.executors.test_nvidia import make_gpu_facts
 from workers.executors.base import ExecutorError
 from workers.executors.docker.gpu import choose_gpu_options, must_avoid_toolkit
 from workers.executors.docker.rules.cuda import COMPAT_FOLDER, check_cuda
@@ -53,28 +54,30 @@ def test_only_guests_avoid_a_toolkit_with_a_known_escape(tmp_path, monkeypatch, 
     monkeypatch.setenv("PATH", str(tmp_path))
     engine = SimpleNamespace(is_local=True)
     for is_guest in (True, False):
-        order = SimpleNamespace(of_other_site=is_guest, node_did="did:key:node", gpus=[gpu(0)])
+        order = SimpleNamespace(of_other_site=is_guest, node_did="did:key:node", gpus=[make_gpu_facts(0)])
         assert must_avoid_toolkit(engine, order) == (is_guest and is_unsafe)
     assert (check_toolkit_version() is not None) == is_unsafe
 
 
 def test_avoiding_the_toolkit_also_avoids_its_runtime_and_cdi(tmp_path):
-    traits = EngineTraits(cdi_devices=frozenset({f"nvidia.com/gpu={gpu(0)['uuid']}"}))
+    traits = EngineTraits(cdi_devices=frozenset({f"nvidia.com/gpu={make_gpu_facts(0)['uuid']}"}))
     engine = SimpleNamespace(is_local=True, runtimes=("nvidia", "runc"), traits=traits)
-    driver = emulated(tmp_path)
-    options = choose_gpu_options(engine, [gpu(0)], driver, avoid_toolkit=True)
+    driver = emulate_driver(tmp_path)
+    options = choose_gpu_options(engine, [make_gpu_facts(0)], driver, avoid_toolkit=True)
     assert set(options) == {"Devices", "Mounts", "Runtime"}
     assert options["Runtime"] == "runc"
     with pytest.raises(ExecutorError, match="update nvidia-container-toolkit"):
-        choose_gpu_options(engine, [gpu(0, uuid="MIG-1")], driver, avoid_toolkit=True)
+        choose_gpu_options(engine, [make_gpu_facts(0, uuid="MIG-1")], driver, avoid_toolkit=True)
 
 
 @pytest.mark.parametrize(("version", "member"), [("4.9.3", "Devices"), ("5.4.2", "DeviceRequests")])
 def test_podman_gets_cdi_requests_only_where_it_acts_on_them(tmp_path, monkeypatch, version, member):
-    (tmp_path / "nvidia.yaml").write_text(f"kind: nvidia.com/gpu\ndevices:\n- name: {gpu(0)['uuid']}\n")
+    (tmp_path / "nvidia.yaml").write_text(
+        f"kind: nvidia.com/gpu\ndevices:\n- name: {make_gpu_facts(0)['uuid']}\n"
+    )
     monkeypatch.setattr("node.machine.rules.engines.CDI_FOLDERS", (tmp_path,))
     engine = SimpleNamespace(is_local=True, runtimes=(), traits=EngineTraits(podman=True, version=version))
-    assert member in choose_gpu_options(engine, [gpu(0)], emulated(tmp_path))
+    assert member in choose_gpu_options(engine, [make_gpu_facts(0)], emulate_driver(tmp_path))
 
 
 @pytest.mark.parametrize(("preserve", "notifiers", "ok"), [(0, 0, False), (1, 0, True), (0, 1, True)])

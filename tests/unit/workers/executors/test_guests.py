@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from deployments.access.worker_interfaces import ExecCommand
-from tests.unit.workers.executors.test_docker_spec import request
+from tests.unit.workers.executors.test_docker_spec import make_request
 from workers.executors.base import ExecutorError
 from workers.executors.vm.agent import AgentCommand, GuestAgent
 from workers.executors.vm.firmware import UefiFirmware, search_firmware_folders
@@ -21,7 +21,7 @@ MIB = 1 << 20
 
 def test_qemu_command_line_has_the_required_safety_options() -> None:
     params = {"image": "/files/image", "disks": [{"size": MIB}], "kernel_image": "/files/kernel"}
-    asked = request(params=params, ram_bytes=512 * MIB, disk_bytes=256 * MIB, cpu_centicores=150)
+    asked = make_request(params=params, ram_bytes=512 * MIB, disk_bytes=256 * MIB, cpu_centicores=150)
     line = build_qemu_command(asked, kvm=False, seeded=True)
     options = dict(zip(line, line[1:], strict=False))
     assert (options["-smp"], options["-m"]) == ("2", "352")

@@ -13,7 +13,7 @@ from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
 from deployments.spec.translate import translate_compose
 from deployments.spec.translate.notes import Translation
-from tests.unit.workers.executors.test_docker_spec import request
+from tests.unit.workers.executors.test_docker_spec import make_request
 from workers.executors.docker.hooks.journal import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal
 from workers.executors.docker.hooks.rules import build_hook_request
 
@@ -62,7 +62,9 @@ def test_deploy_lists_a_hook_that_runs_more_often_than_in_compose(more: str, sai
     ("image", "gets"), [("", True), ("one.example/tool", True), ("two.example/tool", False)]
 )
 def test_registry_login_of_a_service_goes_only_to_hooks_from_its_registry(image: str, gets: bool) -> None:
-    given = request(params={"image": "one.example/app", "registry_login": {"username": "a", "password": "b"}})
+    given = make_request(
+        params={"image": "one.example/app", "registry_login": {"username": "a", "password": "b"}}
+    )
     assert bool(build_hook_request(given, PreStartHook(image=image)).workload.registry_login) == gets
 
 

@@ -12,7 +12,7 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Router
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import Machines, spread, with_engine
+from tests.unit.deployments.access.subnet.routers import FakeRouters, enable_engine, make_spread_ensemble
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import build_unreachable_error
 from workers.network import membership_sync
@@ -24,11 +24,13 @@ pytestmark = pytest.mark.django_db
 def router(monkeypatch):
     """This node's part of a network over two machines, for which it has no report yet."""
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    host, other = (with_engine(world.make_node()) for _ in range(2))
+    host, other = (enable_engine(world.make_node()) for _ in range(2))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     monkeypatch.setattr(membership_sync, "get_local_node_ids", lambda: (host.pk, host.identity.did))
     handle_node_heartbeat(other, timezone.now(), starting=True)
-    deployment = world.submit(host, world.make_owner(), spread({"web": host.peer_id, "db": other.peer_id}))
+    deployment = world.submit_ensemble(
+        host, world.make_owner(), make_spread_ensemble({"web": host.peer_id, "db": other.peer_id})
+    )
     while not Router.objects.exists():
         deployment_advance(deployment.pk)
     return Router.objects.get(node=host)
@@ -38,7 +40,7 @@ def engine_with(monkeypatch, faults):
     def join(wish):
         if faults:
             raise faults.pop()
-        return Machines().report(wish.plan, wish.member_id)
+        return FakeRouters().report(wish.plan, wish.member_id)
 
     monkeypatch.setattr(membership_sync, "_get_executor", lambda: SimpleNamespace(join_network=join))
 

@@ -21,7 +21,7 @@ from deployments.access.subnet.rules.wire import (
     Segment,
     Way,
 )
-from tests.support.plans import contradictory_plan
+from tests.support.plans import make_contradictory_plan
 from workers.network.router.keys import (
     PORTS_VARIABLE,
     RouterIdentity,
@@ -74,7 +74,7 @@ def laid_out(planned: NetworkPlan):
 
 @pytest.mark.parametrize("seed", range(100))
 def test_no_plan_gives_a_peer_an_address_of_this_machine(seed):
-    layout = laid_out(contradictory_plan(random.Random(seed), plan()))
+    layout = laid_out(make_contradictory_plan(random.Random(seed), plan()))
     own = [
         OUTSIDE.subnet,
         Network(USUAL[1]),

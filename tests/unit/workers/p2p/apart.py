@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from tests.unit.workers.p2p.running import Running
+from tests.unit.workers.p2p.running import RunningHost
 from workers.p2p.loop.connections.hole_punching import HolePuncher
 from workers.p2p.loop.outside import WantedPeer
 from workers.p2p.rules.settings import HostSettings
@@ -35,7 +35,7 @@ def main() -> None:
     punch_at_the_worst_moment()
     said = json.loads(sys.stdin.readline())
     seed = bytes.fromhex(said["seed"])
-    host = Running(PrivateKey(KeyType.Ed25519, seed), Path(sys.argv[1]))
+    host = RunningHost(PrivateKey(KeyType.Ed25519, seed), Path(sys.argv[1]))
     host.wants = [WantedPeer(peer_id, ()) for peer_id in said["wants"]]
     host.start(HostSettings(seed=seed, listen=tuple(said["listen"]), bootstrap=tuple(said["bootstrap"])))
     print("up", flush=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import running
+from tests.unit.workers.p2p.running import run_hosts
 
-with running(mdns=True) as make:
+with run_hosts(mdns=True) as make:
     one, other = make(), make()
     wait_for(lambda: other.peer_id in one.peers() and one.peer_id in other.peers(), timeout_s=30)
     sys.stdout.write("found\n")

@@ -24,7 +24,7 @@ from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, OutboundMemberMessage
-from tests.support.services import PATIENCE_S, free_port
+from tests.support.services import PATIENCE_S, find_free_port
 from workers.p2p.control import HostControlClient
 from workers.p2p.loop import main, members
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
@@ -34,7 +34,7 @@ from workers.p2p.rules.settings import HostSettings, list_announced_addresses
 START_S = 20.0
 
 
-def allowed(key: PrivateKey, topic: str = "/nunet") -> bytes:
+def make_broadcast_token(key: PrivateKey, topic: str = "/nunet") -> bytes:
     """Return a token by which the owner of a key lets itself broadcast on topics; whether that counts is no matter."""
     token = tokens.issue_token(
         key,
@@ -48,7 +48,7 @@ def allowed(key: PrivateKey, topic: str = "/nunet") -> bytes:
 
 
 @dataclass
-class Running:
+class RunningHost:
     """One host; `refuse`: what it says no to."""
 
     key: PrivateKey
@@ -132,7 +132,7 @@ class Running:
         )
 
     def broadcast(self, topic: str = "/nunet/hello", *, reply: bool = False, **more: Any) -> bytes:
-        more.setdefault("capabilities", allowed(self.key))
+        more.setdefault("capabilities", make_broadcast_token(self.key))
         return self.envelope(EMPTY, "/broadcast/hello", reply=reply, topic=topic, **more)
 
     def send_envelope(
@@ -205,7 +205,7 @@ class Running:
         assert not self._thread.is_alive()
 
 
-def noted(monkeypatch: Any, place: Any, name: str) -> list[Any]:
+def record_results(monkeypatch: Any, place: Any, name: str) -> list[Any]:
     """Return a list of what `place.name` makes from now on, in its order."""
     made: list[Any] = []
     makes = getattr(place, name)
@@ -218,29 +218,29 @@ def noted(monkeypatch: Any, place: Any, name: str) -> list[Any]:
     return made
 
 
-def patient_goodbyes(monkeypatch: Any) -> None:
+def extend_goodbye_timeout(monkeypatch: Any) -> None:
     """Let hosts wait longer for the answers to their goodbyes, so that a busy machine loses none."""
     monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, member_goodbye_s=PATIENCE_S / 3))
 
 
-def gossiping(one: Running, other: Running) -> bool:
+def is_gossiping(one: RunningHost, other: RunningHost) -> bool:
     """Say whether what either publishes, on any topic, goes straight to the other."""
     ways = ((one, other), (other, one))
     return all(len(here.peers().get(there.peer_id, {}).get("mesh", [])) == 4 for here, there in ways)
 
 
 @contextmanager
-def running(**changes: Any) -> Iterator[Callable[..., Running]]:
+def run_hosts(**changes: Any) -> Iterator[Callable[..., RunningHost]]:
     """Give a maker of hosts, all ended afterwards."""
-    made: list[Running] = []
+    made: list[RunningHost] = []
     with tempfile.TemporaryDirectory(prefix="dms-p2p-") as folder:
 
-        def make(**more: Any) -> Running:
+        def make(**more: Any) -> RunningHost:
             seed: bytes = more.pop("seed", None) or secrets.token_bytes(32)
             place = Path(folder, str(len(made)))
             place.mkdir()
-            host = Running(PrivateKey(KeyType.Ed25519, seed), place)
-            port = choose_p2p_port(place / "port", "127.0.0.1", free_port())
+            host = RunningHost(PrivateKey(KeyType.Ed25519, seed), place)
+            port = choose_p2p_port(place / "port", "127.0.0.1", find_free_port())
             listen: tuple[str, ...] = (f"/ip4/127.0.0.1/tcp/{port}", f"/ip4/127.0.0.1/udp/{port}/quic-v1")
             if more.pop("tcp_alone", False):
                 listen = listen[:1]
@@ -260,7 +260,7 @@ def running(**changes: Any) -> Iterator[Callable[..., Running]]:
 
 
 @contextmanager
-def engines(monkeypatch: Any) -> Iterator[list[Any]]:
+def record_engines(monkeypatch: Any) -> Iterator[list[Any]]:
     """Give the engines of the hosts that are made, each with a count of the messages it has taken in."""
     made: list[Any] = []
 

@@ -16,7 +16,7 @@ from node.actors.rules.envelope import Envelope
 from node.network.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import Running, engines, patient_goodbyes, running
+from tests.unit.workers.p2p.running import RunningHost, extend_goodbye_timeout, record_engines, run_hosts
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
 
@@ -24,7 +24,7 @@ links = pytest.importorskip("workers.p2p.loop.connections.links")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
-def banning(path: Path, banned: Running) -> Path:
+def banning(path: Path, banned: RunningHost) -> Path:
     """Return what a host has kept that has banned this one."""
     scores, now = PeerScores(), time.time()
     scores.record_event(banned.peer_id, ScoreEvent.INVALID, now, 10)
@@ -33,7 +33,7 @@ def banning(path: Path, banned: Running) -> Path:
 
 
 def test_messages_from_a_banned_site_are_refused_except_replies(tmp_path, monkeypatch):
-    with running() as make:
+    with run_hosts() as make:
         banned = make()
         host = make(scores=banning(tmp_path / "scores", banned))
         said: list[Refusal] = []
@@ -54,7 +54,7 @@ def test_messages_from_a_banned_site_are_refused_except_replies(tmp_path, monkey
 
 def test_banned_peer_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_look_s=0.1))
-    with running() as make:
+    with run_hosts() as make:
         banned, other, third = make(), make(), make()
         host = make(scores=banning(tmp_path / "scores", banned))
         host.wants = [WantedPeer(one.peer_id, one.addresses) for one in (banned, other)]
@@ -72,8 +72,8 @@ def test_banned_peer_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
 
 @pytest.mark.long
 def test_restarted_banned_site_counts_as_alive_but_is_not_asked_for_members(tmp_path, monkeypatch):
-    patient_goodbyes(monkeypatch)
-    with engines(monkeypatch) as made, running() as make:
+    extend_goodbye_timeout(monkeypatch)
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         banned = make()
         host = make(scores=banning(tmp_path / "scores", banned))
 

@@ -19,7 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
 from tests.support.site import ROOT
-from tests.unit.workers.p2p.running import running
+from tests.unit.workers.p2p.running import run_hosts
 
 gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
@@ -30,7 +30,7 @@ FLOOD_S, MEMORY_MIB = 20.0, 128
 def test_others_are_answered_while_two_peers_flood_and_both_are_banned_with_the_reason(monkeypatch):
     # A busy machine reads hardly more in a second than a neighbour may send in it.
     monkeypatch.setattr(gossip, "AdmissionLimits", functools.partial(gossip.AdmissionLimits, per_s=1.0))
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         other = make(bootstrap=(host.addresses[0],))
         wait_for(lambda: len(other.peers().get(host.peer_id, {}).get("topics", [])) == 4)

@@ -15,9 +15,9 @@ from dmsweb.api.actor import deliver_posted_envelope
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
 from tests.support.services import wait_for
-from tests.unit.node.doorway import Sender, house
-from tests.unit.node.host_seen import host_sees
-from tests.unit.workers.p2p.running import allowed, gossiping, running
+from tests.unit.node.doorway import Sender, create_local_site
+from tests.unit.node.host_seen import install_fake_host
+from tests.unit.workers.p2p.running import is_gossiping, make_broadcast_token, run_hosts
 from workers.transport.libp2p import Libp2pTransport
 
 pytestmark = [
@@ -38,7 +38,7 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
             cont="/public/user/7",
             sender=replace(Handle.from_key(key.public, "user-7"), host=host),
             topic="/nunet/hello",
-            capabilities=allowed(key),
+            capabilities=make_broadcast_token(key),
             timeout_s=timeout_s,
         )
         .to_json()
@@ -47,10 +47,10 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
 
 @pytest.mark.long
 def test_broadcast_returns_the_reply_and_identity_of_each_site() -> None:
-    with house() as home, running() as make:
+    with create_local_site() as home, run_hosts() as make:
         user = Sender().trusted().key
         here = make(seed=home.key.seed())
-        with host_sees(Libp2pTransport(here.folder / "s")):  # type: ignore[arg-type]
+        with install_fake_host(Libp2pTransport(here.folder / "s")):  # type: ignore[arg-type]
 
             def senders(timeout_s: float = 20.0, host: str = here.peer_id) -> list[str]:
                 status, body = deliver_posted_envelope("broadcast", asked(user, host, timeout_s), "")
@@ -62,7 +62,7 @@ def test_broadcast_returns_the_reply_and_identity_of_each_site() -> None:
             assert senders() == [here.peer_id]
             alone = time.monotonic()
             others = [make(bootstrap=(here.addresses[0],)) for _ in "ab"]
-            wait_for(lambda: all(gossiping(here, other) for other in others))
+            wait_for(lambda: all(is_gossiping(here, other) for other in others))
             # How long they take to begin does not count.
             begin += time.monotonic() - alone
             everybody = {here.peer_id, *(other.peer_id for other in others)}

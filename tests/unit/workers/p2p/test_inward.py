@@ -14,7 +14,7 @@ from node.actors.rules.handle import Handle
 from node.peers.services import host as network_view
 from node.peers.services import network
 from tests.support.services import wait_for
-from tests.unit.node.doorway import Sender, content, house
+from tests.unit.node.doorway import Sender, create_local_site, parse_reply
 from workers.p2p import site as inward
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonc
 @pytest.mark.parametrize("cont", ["", "/private/user/1"])
 def test_repeatedly_refused_sender_is_rate_limited_with_or_without_replies(monkeypatch, cont):
     monkeypatch.setattr(inward, "NUMBERS", replace(NUMBERS, refusals_burst=3, refusals_per_s=0.001))
-    with house() as here:
+    with create_local_site() as here:
         site, stranger = inward.SiteCalls(lambda addresses: None), Sender()
 
         def said():
@@ -37,7 +37,7 @@ def test_repeatedly_refused_sender_is_rate_limited_with_or_without_replies(monke
 
 
 def test_broadcast_is_answered_only_at_the_host_it_came_from():
-    with house() as here:
+    with create_local_site() as here:
         site, author = inward.SiteCalls(lambda addresses: None), Sender()
         own, other = author.key.public.peer_id(), Sender().key.public.peer_id()
         token = author.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
@@ -50,7 +50,7 @@ def test_broadcast_is_answered_only_at_the_host_it_came_from():
 
         for published_by, host in ((own, own), (other, own), (other, other)):
             to, reply = answered(published_by, host=host)
-            assert (to, content(Envelope.parse(reply))) == (host, {"Text": "x"})
+            assert (to, parse_reply(Envelope.parse(reply))) == (host, {"Text": "x"})
         assert answered(own, host=other) is None
         assert answered(own, cont="") is None
         # Its tokens do not suffice: of all sites none says so.

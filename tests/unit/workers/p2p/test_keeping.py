@@ -16,7 +16,7 @@ from node.network.members import MembershipConfig, RosterMember, compute_member_
 from node.network.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import gossiping, running
+from tests.unit.workers.p2p.running import is_gossiping, run_hosts
 from workers.p2p.loop.storage import (
     load_network_members,
     load_peer_scores,
@@ -44,12 +44,12 @@ def test_ban_survives_a_restart_until_it_expires(tmp_path, monkeypatch):
     # Nobody passes on what another one has said.
     monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
     kept = tmp_path / "p2p.scores"
-    with running() as make:
+    with run_hosts() as make:
         host = make(scores=kept)
         other = make(bootstrap=(host.addresses[0],))
         assert host.plan
         assert other.plan
-        wait_for(lambda: gossiping(other, host))
+        wait_for(lambda: is_gossiping(other, host))
         for wrong in (b"no json", b"none either"):
             other.publish("/nunet/hello", wrong)
         wait_for(lambda: told(host, other).get("BannedFor", 0) > 0)
@@ -72,7 +72,7 @@ def test_ban_survives_a_restart_until_it_expires(tmp_path, monkeypatch):
         wait_for(lambda: on_all_topics(other, host), timeout_s=30)
         other.publish("/nunet/hello", other.broadcast())
         third = make(bootstrap=(host.addresses[0],))
-        wait_for(lambda: gossiping(third, host))
+        wait_for(lambda: is_gossiping(third, host))
         third.publish("/nunet/hello", third.broadcast())
         wait_for(lambda: host.gossiped)
         assert authors(host) == [third.handle]
@@ -88,7 +88,7 @@ def test_ban_survives_a_restart_until_it_expires(tmp_path, monkeypatch):
         other.stop()
         other.start(other.plan)
         host.start(host.plan)
-        wait_for(lambda: gossiping(other, host), timeout_s=30)
+        wait_for(lambda: is_gossiping(other, host), timeout_s=30)
         assert told(host, other)["BannedFor"] == 0
         other.publish("/nunet/hello", other.broadcast())
         wait_for(lambda: other.handle in authors(host))
@@ -135,7 +135,7 @@ def test_gone_member_stays_gone_after_a_restart(tmp_path):
     kept = tmp_path / "p2p.members"
     gone = RosterMember(MemberClaim("12D3KooWgone", 7, MemberState.GONE), 0.0, "no answer in 4 tries")
     save_network_members(kept, [gone], 60.0, time.time())
-    with running() as make:
+    with run_hosts() as make:
         host = make(members=kept)
         assert host.plan
         for _ in range(2):

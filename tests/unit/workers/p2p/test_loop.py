@@ -28,13 +28,13 @@ from tests.support.require import require
 from tests.support.services import PATIENCE_S, wait_for
 from tests.support.site import ROOT
 from tests.unit.workers.p2p.running import (
-    Running,
-    allowed,
-    engines,
-    gossiping,
-    noted,
-    patient_goodbyes,
-    running,
+    RunningHost,
+    extend_goodbye_timeout,
+    is_gossiping,
+    make_broadcast_token,
+    record_engines,
+    record_results,
+    run_hosts,
 )
 from workers.p2p.loop.outside import WantedPeer
 
@@ -50,13 +50,13 @@ QUIC, TCP = 1, 0
 
 @pytest.fixture(scope="module")
 def hosts():
-    with running() as make:
+    with run_hosts() as make:
         yield make(), make()
 
 
 @pytest.mark.parametrize("way", [TCP, QUIC])
 def test_a_message_is_answered_over_either_transport(way):
-    with running() as make:
+    with run_hosts() as make:
         here, there = make(), make()
         data = here.send_envelope(there.addresses[way], here.envelope(there.handle))
         reply = Envelope.parse(data)
@@ -133,13 +133,13 @@ def test_slow_address_lookup_is_reported_as_a_resolve_failure(hosts):
 
 
 def test_host_that_cannot_listen_fails_with_the_address():
-    with running() as make, pytest.raises(AssertionError, match="cannot listen on /ip4/192.0.2.1/tcp/9000"):
+    with run_hosts() as make, pytest.raises(AssertionError, match="cannot listen on /ip4/192.0.2.1/tcp/9000"):
         make(listen=("/ip4/192.0.2.1/tcp/9000",))
 
 
 def test_new_address_is_announced_to_the_site_and_to_peers(monkeypatch):
     monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, p2p_addresses_look_s=0.1))
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         make(bootstrap=(host.addresses[0],))
 
@@ -155,23 +155,23 @@ def test_new_address_is_announced_to_the_site_and_to_peers(monkeypatch):
 
 def test_all_members_of_a_large_network_are_returned(monkeypatch):
     rows = {f"member{number}": {"state": "alive", "evidence": "e" * 150} for number in range(20_000)}
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         monkeypatch.setattr(members.MembershipService, "build_rows", lambda _: rows)
         assert host.control.ask({"ask": "members"}, timeout_s=20.0)[0]["members"] == rows
 
 
 def both_ready(here, there):
-    wait_for(lambda: gossiping(here, there))
+    wait_for(lambda: is_gossiping(here, there))
 
 
 def test_gossip_arrives_and_is_paced_so_that_nothing_is_lost():
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
         # More at once than a queue of the library holds; of each author no more than it may say at once.
-        authors = [Running(PrivateKey.generate(), here.folder) for _ in range(9)]
+        authors = [RunningHost(PrivateKey.generate(), here.folder) for _ in range(9)]
         for number in range(180):
             here.publish("/nunet/hello", authors[number % 9].broadcast())
         wait_for(lambda: len(there.gossiped) >= 180)
@@ -182,8 +182,8 @@ def test_publishing_fails_rather_than_loses_a_message_while_no_peer_takes_any(mo
     numbers = replace(NUMBERS, p2p_queue_max=16, p2p_publish_wait_s=0.3)
     for module in ("host", "broadcasts.gossip"):
         monkeypatch.setattr(f"workers.p2p.loop.{module}.NUMBERS", numbers)
-    made = noted(monkeypatch, main, "build_host")
-    with running() as make:
+    made = record_results(monkeypatch, main, "build_host")
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -206,7 +206,7 @@ def test_publishing_fails_rather_than_loses_a_message_while_no_peer_takes_any(mo
 
 
 def test_routing_table_lists_peers_with_their_last_contact():
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         rows: Any = wait_for(lambda: here.look("dht"))
@@ -217,7 +217,7 @@ def test_routing_table_lists_peers_with_their_last_contact():
 
 
 def test_gossip_is_processed_while_all_other_threads_are_busy():
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -236,8 +236,8 @@ def test_gossip_is_processed_while_all_other_threads_are_busy():
 
 
 def test_broken_gossip_stream_is_reopened(monkeypatch):
-    made = noted(monkeypatch, main, "build_host")
-    with running() as make:
+    made = record_results(monkeypatch, main, "build_host")
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -268,7 +268,7 @@ def test_gossip_stream_that_times_out_on_opening_is_retried(monkeypatch):
         return await opens(host, peer, protocols)
 
     monkeypatch.setattr(basic_host.BasicHost, "new_stream", late)
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -282,7 +282,7 @@ def test_idontwant_is_sent_only_for_large_messages(monkeypatch):
         told.extend(router.mcache.get(one).data for one in ids)
 
     monkeypatch.setattr("libp2p.pubsub.gossipsub.GossipSub.emit_idontwant", tell)
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -295,7 +295,7 @@ def test_idontwant_is_sent_only_for_large_messages(monkeypatch):
 
 @pytest.mark.long
 def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -310,7 +310,7 @@ def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
 def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatch):
     # Nobody passes on what another one has said.
     monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         both_ready(here, there)
@@ -325,7 +325,7 @@ def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatc
         # To be late is no fault, and others may trust whom we do not.
         here.publish("/nunet/hello", here.broadcast(timeout_s=-5.0))
         here.publish("/nunet/hello", here.broadcast(capabilities=b""))
-        here.publish("/nunet/hello", here.broadcast(capabilities=allowed(PrivateKey.generate())))
+        here.publish("/nunet/hello", here.broadcast(capabilities=make_broadcast_token(PrivateKey.generate())))
         here.publish("/nunet/hello", here.broadcast())
         wait_for(lambda: there.gossiped)
         wait_for(lambda: counted("expired") and counted("capability"))
@@ -352,7 +352,7 @@ def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatc
 
 
 def test_returning_peer_is_reconnected_without_the_library_backoff():
-    with running() as make:
+    with run_hosts() as make:
         there = make()
         here = make(bootstrap=(there.addresses[0],))
         wait_for(lambda: there.peer_id in here.peers())
@@ -370,8 +370,8 @@ def test_returning_peer_is_reconnected_without_the_library_backoff():
 def test_stopped_host_is_noticed_at_once_although_its_process_lives(monkeypatch):
     # Nor does anybody find out by asking, or because Python has closed what nobody holds any more.
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_ping_s=600.0))
-    held = noted(monkeypatch, main, "build_host")
-    with running() as make:
+    held = record_results(monkeypatch, main, "build_host")
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         wait_for(lambda: there.peer_id in here.peers())
@@ -392,7 +392,7 @@ def test_slow_hello_reply_blocks_nothing_else(monkeypatch):
         looks.append(greeting.is_set())
         return []
 
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         # As if as many greeted at once as there are threads.
         host.within(lambda: setattr(trio.to_thread.current_default_thread_limiter(), "total_tokens", 1))
@@ -412,8 +412,8 @@ def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
 ):
     few = replace(NUMBERS, p2p_wanted_max=1, p2p_wanted_look_s=0.1)
     monkeypatch.setattr(links, "NUMBERS", few)
-    made = noted(monkeypatch, main, "LinkManager")
-    with running() as make:
+    made = record_results(monkeypatch, main, "LinkManager")
+    with run_hosts() as make:
         first, second, here = make(), make(), make()
         here.wants = [WantedPeer(first.peer_id, first.addresses)]
         wait_for(lambda: first.peer_id in here.peers())
@@ -431,7 +431,7 @@ def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", many)
     # Nothing is dialled more slowly because the tests beside keep this machine busy.
     monkeypatch.setattr(dialer.LoadAwareTimeouts, "was_late_within", lambda *_: False)
-    with running() as make, socket.create_server(("127.0.0.1", 0), backlog=256) as silent:
+    with run_hosts() as make, socket.create_server(("127.0.0.1", 0), backlog=256) as silent:
         here, there = make(tcp_alone=True), make(tcp_alone=True)
         nowhere = (f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}",)
         others = [WantedPeer(PrivateKey.generate().public.peer_id(), nowhere) for _ in range(60)]
@@ -443,7 +443,7 @@ def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
 
 
 def test_a_host_that_is_stopped_under_load_ends_without_a_fault():
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         wait_for(lambda: here.peer_id in there.peers())
@@ -496,7 +496,7 @@ def all_hold(hosts, of, state, timeout_s):
 @pytest.mark.long
 def test_members_discover_each_other_from_one_address_and_report_suspect_and_gone(monkeypatch):
     monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
-    with running() as make:
+    with run_hosts() as make:
         first = make()
         second, third = (make(bootstrap=(first.addresses[0],)) for _ in range(2))
         for one, others in ((first, (second, third)), (second, (first, third)), (third, (first, second))):
@@ -514,7 +514,7 @@ def test_members_discover_each_other_from_one_address_and_report_suspect_and_gon
 
 @pytest.mark.long
 def test_returning_member_is_redialled_by_members_it_does_not_know(monkeypatch):
-    with running() as make:
+    with run_hosts() as make:
         back = make()
         here = make()
         assert back.plan
@@ -531,8 +531,8 @@ def test_returning_member_is_redialled_by_members_it_does_not_know(monkeypatch):
 
 
 def test_stopped_member_is_marked_left_and_rejoins_at_its_next_start(monkeypatch):
-    patient_goodbyes(monkeypatch)
-    with running() as make:
+    extend_goodbye_timeout(monkeypatch)
+    with run_hosts() as make:
         first = make()
         second = make(bootstrap=(first.addresses[0],))
         all_hold((first,), second, "alive", 20)
@@ -556,8 +556,8 @@ def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
         return frame_read(late, most)
 
     monkeypatch.setattr(members, "read_prefixed_frame", slow_frame_read)
-    patient_goodbyes(monkeypatch)
-    with running() as make:
+    extend_goodbye_timeout(monkeypatch)
+    with run_hosts() as make:
         first = make()
         second = make(bootstrap=(first.addresses[0],))
         all_hold((first,), second, "alive", 20)
@@ -567,7 +567,7 @@ def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
 
 
 def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
-    with running() as make:
+    with run_hosts() as make:
         first = make()
         second = make(bootstrap=(first.addresses[0],))
         all_hold((second,), first, "alive", 20)
@@ -579,8 +579,8 @@ def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
 
 def test_local_peer_is_dialled_however_many_were_discovered_before(monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_max=2))
-    made = noted(monkeypatch, main, "LinkManager")
-    with running() as make:
+    made = record_results(monkeypatch, main, "LinkManager")
+    with run_hosts() as make:
         there = make()
         here = make(bootstrap=(there.addresses[0],))
         wait_for(lambda: there.peer_id in here.peers())

@@ -21,7 +21,7 @@ from node.network.claims import MemberClaim, MemberState
 from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import noted, running
+from tests.unit.workers.p2p.running import record_results, run_hosts
 from workers.p2p.loop.outside import WantedPeer
 
 members = pytest.importorskip("workers.p2p.loop.members")
@@ -88,7 +88,7 @@ def test_peer_without_the_membership_protocol_is_not_retried():
         except failing.LIBP2P_ERRORS as error:
             faults.append(error)
 
-    with running() as make:
+    with run_hosts() as make:
         strangers.stranger(make().addresses[0], asks)
     (fault,) = faults
     assert failing.is_protocol_unsupported(fault)
@@ -113,7 +113,7 @@ def test_all_protocols_are_registered_before_the_host_listens(monkeypatch):
         return parts
 
     monkeypatch.setattr(main, "build_host", built)
-    with running() as make:
+    with run_hosts() as make:
         make()
     assert members.PROTOCOL in spoken
     assert "/libp2p/circuit/relay/0.2.0/hop" in spoken
@@ -126,13 +126,13 @@ def test_a_host_ends_though_its_goodbye_fails(monkeypatch):
         raise RuntimeError("it is broken")
 
     monkeypatch.setattr(members.MembershipService, "announce_leaving", fails)
-    with running() as make:
+    with run_hosts() as make:
         make().stop()
 
 
 def test_peer_disconnected_to_free_a_slot_can_reconnect(monkeypatch):
-    made = noted(monkeypatch, main, "LinkManager")
-    with running() as make:
+    made = record_results(monkeypatch, main, "LinkManager")
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         wait_for(lambda: made[0].connections(there.peer_id))
@@ -164,7 +164,7 @@ def test_only_one_of_two_newly_introduced_members_dials(monkeypatch):
     monkeypatch.setattr(links.LinkManager, "_dial", noted)
     # However long the other one takes.
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_give_way_s=60.0))
-    with running() as make:
+    with run_hosts() as make:
         first = make()
         others = [make(bootstrap=(first.addresses[0],)) for _ in range(3)]
         names = [host.peer_id for host in others]

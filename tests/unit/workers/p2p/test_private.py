@@ -9,17 +9,17 @@ pytest.importorskip("libp2p")
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import gossiping, running
+from tests.unit.workers.p2p.running import is_gossiping, run_hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
 
 
 def test_only_hosts_with_the_same_swarm_key_can_connect_and_gossip():
-    with running() as make:
+    with run_hosts() as make:
         one = make(psk=KEY, tcp_alone=True)
         two = make(psk=KEY, tcp_alone=True, bootstrap=(one.addresses[0],))
-        wait_for(lambda: gossiping(one, two))
+        wait_for(lambda: is_gossiping(one, two))
         Envelope.parse(one.send_envelope(two.addresses[0], one.envelope(two.handle))).verify()
         two.publish("/nunet/hello", two.broadcast())
         wait_for(lambda: one.gossiped)

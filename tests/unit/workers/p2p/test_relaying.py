@@ -22,8 +22,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
-from tests.support.services import PATIENCE_S, free_port, wait_for
-from tests.unit.workers.p2p.running import Running, gossiping, running
+from tests.support.services import PATIENCE_S, find_free_port, wait_for
+from tests.unit.workers.p2p.running import RunningHost, is_gossiping, run_hosts
 from workers.p2p.loop.outside import WantedPeer
 
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
@@ -41,25 +41,25 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
         )
 
 
-def walled(make: Any, relay: Running) -> Running:
+def walled(make: Any, relay: RunningHost) -> RunningHost:
     """A host that tells an address at which nobody answers: others reach it over what it opens itself."""
-    host: Running = make(announce=(NOWHERE,), bootstrap=(relay.addresses[0],))
+    host: RunningHost = make(announce=(NOWHERE,), bootstrap=(relay.addresses[0],))
     relay.wants.append(WantedPeer(host.peer_id, ()))
     wait_for(lambda: relay.peer_id in host.peers())
     return host
 
 
-def sees(here: Running, there: Running) -> bool:
+def sees(here: RunningHost, there: RunningHost) -> bool:
     return there.peer_id in here.peers()
 
 
-def reach(here: Running, there: Running, **more: Any) -> Envelope:
+def reach(here: RunningHost, there: RunningHost, **more: Any) -> Envelope:
     return Envelope.parse(
         here.send_envelope(f"{NOWHERE}/p2p/{there.peer_id}", here.envelope(there.handle), **more)
     )
 
 
-def reached(here: Running, there: Running) -> bool:
+def reached(here: RunningHost, there: RunningHost) -> bool:
     try:
         # Not for long: it is asked again.
         return reach(here, there, connect_s=3.0).sender == there.handle
@@ -67,13 +67,13 @@ def reached(here: Running, there: Running) -> bool:
         return False
 
 
-def straight(here: Running, there: Running) -> bool:
+def straight(here: RunningHost, there: RunningHost) -> bool:
     row = here.peers().get(there.peer_id, {"relay": "", "topics": []})
     return not row["relay"] and len(row["topics"]) == 4
 
 
 def test_unreachable_hosts_communicate_through_a_relay() -> None:
-    with running() as make:
+    with run_hosts() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
         wait_for(lambda: reached(here, there), what="a way through the relay")
@@ -98,7 +98,7 @@ def test_unreachable_hosts_communicate_through_a_relay() -> None:
 
 @pytest.mark.long
 def test_relay_refuses_unknown_peers_and_can_be_disabled() -> None:
-    with running() as make:
+    with run_hosts() as make:
         relay, other = make(), make(relay=False)
         here = walled(make, relay)
         # The relay is connected with this one, and does not know it.
@@ -115,7 +115,7 @@ def test_relay_refuses_unknown_peers_and_can_be_disabled() -> None:
 
 @pytest.mark.long
 def test_direct_connection_replaces_the_relay_when_available() -> None:
-    with running() as make:
+    with run_hosts() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
         wait_for(lambda: reached(here, there), what="a way through the relay")
@@ -145,7 +145,7 @@ def test_relayed_connection_opened_during_the_upgrade_is_closed_too(
         came_back.set()
 
     came_back = threading.Event()
-    with running() as make:
+    with run_hosts() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
         wait_for(lambda: reached(here, there), what="a way through the relay")
@@ -156,7 +156,7 @@ def test_relayed_connection_opened_during_the_upgrade_is_closed_too(
         assert came_back.wait(PATIENCE_S)
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], what="one way")
         wait_for(partial(straight, here, there), what="gossip over the new way")
-        wait_for(partial(gossiping, here, there), what="gossip in both directions")
+        wait_for(partial(is_gossiping, here, there), what="gossip in both directions")
 
 
 def test_gossip_continues_if_a_disconnect_is_noticed_after_the_reconnect(
@@ -179,15 +179,15 @@ def test_gossip_continues_if_a_disconnect_is_noticed_after_the_reconnect(
                 tasks.start_soon(pass_on, peer)
 
     monkeypatch.setattr(reader.PacedPubsub, "handle_dead_peer_queue", late)
-    with running() as make:
+    with run_hosts() as make:
         relay = make()
         here, there = walled(make, relay), walled(make, relay)
         wait_for(lambda: reached(here, there), what="a way through the relay")
-        wait_for(partial(gossiping, here, there), what="gossip through the relay")
+        wait_for(partial(is_gossiping, here, there), what="gossip through the relay")
         assert there.plan is not None
         here.wants.append(WantedPeer(there.peer_id, there.plan.listen[:1]))
         wait_for(partial(straight, here, there), what="gossip over the new way")
-        wait_for(partial(gossiping, here, there), what="gossip in both directions")
+        wait_for(partial(is_gossiping, here, there), what="gossip in both directions")
 
 
 @pytest.fixture
@@ -195,7 +195,7 @@ def nameless(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[bytes]]:
     """The only name server there is fails at every name; what it was asked."""
     asked: list[bytes] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
-        server.bind(("127.0.0.1", free_port(socket.SOCK_DGRAM)))
+        server.bind(("127.0.0.1", find_free_port(socket.SOCK_DGRAM)))
 
         def fails() -> None:
             question, who = server.recvfrom(512)
@@ -223,7 +223,7 @@ def test_unresolvable_name_breaks_neither_the_host_nor_relaying(
     nameless: list[bytes],
 ) -> None:
     named = "/dns4/two.example/tcp/1"
-    with running() as make:
+    with run_hosts() as make:
         relay = make()
         here = walled(make, relay)
         for place in (named, "/dns4/nobody.example/tcp/1"):
@@ -254,7 +254,7 @@ def test_malformed_relay_response_does_not_hide_other_relays(monkeypatch: pytest
         await through(host, relay, peer)
 
     monkeypatch.setattr(dialer, "connect_through_relay", first_is_mad)
-    with running() as make:
+    with run_hosts() as make:
         relays = make(), make()
         here, there = (
             make(announce=(NOWHERE,), bootstrap=[one.addresses[0] for one in relays]) for _ in "ab"

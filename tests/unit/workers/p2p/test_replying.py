@@ -11,22 +11,22 @@ pytest.importorskip("libp2p")
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import Running, gossiping, running
+from tests.unit.workers.p2p.running import RunningHost, is_gossiping, run_hosts
 
 replying = pytest.importorskip("workers.p2p.loop.broadcasts.replies")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
-def unanswered(host: Running) -> int:
+def unanswered(host: RunningHost) -> int:
     counts = host.look("counts")
     return sum(count for _, what, count in counts if what == "unanswered")
 
 
 def test_each_site_answers_a_broadcast_to_its_author_alone() -> None:
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         others = [make(bootstrap=(here.addresses[0],)) for _ in "ab"]
-        wait_for(lambda: all(gossiping(here, other) for other in others))
+        wait_for(lambda: all(is_gossiping(here, other) for other in others))
         asked = Envelope.parse(here.broadcast(reply=True))
         here.publish(asked.topic, asked.to_json())
         wait_for(lambda: len(here.seen) == len(others), what="an answer of each")
@@ -40,10 +40,10 @@ def test_broadcast_replies_beyond_the_limits_are_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, few: dict[str, int]
 ) -> None:
     monkeypatch.setattr(replying, "NUMBERS", replace(NUMBERS, p2p_gossip_replies_per_s=0.001, **few))
-    with running() as make:
+    with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
-        wait_for(lambda: gossiping(here, there))
+        wait_for(lambda: is_gossiping(here, there))
         for _ in range(5):
             here.publish("/nunet/hello", here.broadcast(reply=True))
         answers = few.get("p2p_gossip_replies_burst", 0)

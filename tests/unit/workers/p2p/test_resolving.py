@@ -12,7 +12,7 @@ pytest.importorskip("libp2p")
 from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
-from tests.unit.workers.p2p.running import Running, noted, running
+from tests.unit.workers.p2p.running import RunningHost, record_results, run_hosts
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
@@ -31,10 +31,10 @@ class Records:
         return [type("Record", (), {"strings": [f"dnsaddr={one}".encode()]}) for one in self.listed]
 
 
-def host_with(make: Any, monkeypatch: pytest.MonkeyPatch, *listed: str) -> Running:
+def host_with(make: Any, monkeypatch: pytest.MonkeyPatch, *listed: str) -> RunningHost:
     """A host for which the name leads to these addresses; all but the records is the library's own."""
-    parts = noted(monkeypatch, main, "build_host")
-    host: Running = make()
+    parts = record_results(monkeypatch, main, "build_host")
+    host: RunningHost = make()
     resolver = dns_resolver.DNSResolver()
     resolver._resolver = Records(*listed)
     parts[0].host.get_network().dns_resolver = resolver
@@ -44,7 +44,7 @@ def host_with(make: Any, monkeypatch: pytest.MonkeyPatch, *listed: str) -> Runni
 def test_dnsaddr_resolves_to_the_right_peer_and_a_working_transport(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with running() as make, socket.create_server(("127.0.0.1", 0)) as silent:
+    with run_hosts() as make, socket.create_server(("127.0.0.1", 0)) as silent:
         there, other = make(), make()
         whose = f"/p2p/{there.peer_id}"
         place = there.addresses[0].removesuffix(whose)
@@ -66,7 +66,7 @@ def test_dnsaddr_resolves_to_the_right_peer_and_a_working_transport(
 def test_dnsaddr_without_an_entry_for_the_peer_fails_at_the_resolve_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    with running() as make:
+    with run_hosts() as make:
         other = make()
         whose = f"/p2p/{PrivateKey.generate().public.peer_id()}"
         here = host_with(make, monkeypatch, other.addresses[0], f"/ip4/127.0.0.1/tcp/1/wss{whose}")

@@ -23,7 +23,7 @@ from node.network.claims import MemberClaim, MemberState
 from node.network.members import RosterMember
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import engines, noted, running
+from tests.unit.workers.p2p.running import record_engines, record_results, run_hosts
 from workers.p2p.rules.framing import prefix_with_length, read_prefixed_frame
 
 kademlia = pytest.importorskip("libp2p.kad_dht.pb.kademlia_pb2")
@@ -52,7 +52,7 @@ def test_closed_connections_free_their_slots(monkeypatch, way):
 
     few = replace(NUMBERS, p2p_connections_max=3, p2p_connections_high=3)
     monkeypatch.setattr(files, "NUMBERS", few)
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         for _ in range(5):
             strangers.stranger(host.addresses[way], leaves)
@@ -63,7 +63,7 @@ def test_closed_connections_free_their_slots(monkeypatch, way):
 
 def test_outbound_dial_succeeds_when_inbound_slots_are_full(monkeypatch):
     monkeypatch.setattr(building, "NUMBERS", replace(NUMBERS, p2p_connections_in_max=2))
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         for _ in range(2):
             make(bootstrap=(host.addresses[0],))
@@ -112,7 +112,7 @@ def test_non_text_protocol_name_closes_only_its_stream():
             await stream.write(bytes([len(said)]) + said)
         await strangers.ended(stream)
 
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         strangers.stranger(host.addresses[0], asks)
         assert answers(host, make())
@@ -176,7 +176,7 @@ def test_only_the_newest_membership_stream_of_a_peer_is_kept(monkeypatch):
         await strangers.ended(first)
         await trio.to_thread.run_sync(wait_for, lambda: engine.taken == 2)
 
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         (engine,) = made
         strangers.stranger(host.addresses[0], opens)
@@ -199,7 +199,7 @@ def test_member_request_for_an_invalid_peer_id_does_not_stop_the_host():
         # The second is asked of it: the first has been looked at.
         await asked.wait()
 
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         strangers.stranger(host.addresses[0], asks)
         assert answers(host, make())
@@ -207,7 +207,7 @@ def test_member_request_for_an_invalid_peer_id_does_not_stop_the_host():
 
 
 def test_peer_that_keeps_sending_unread_data_is_disconnected():
-    with running() as make:
+    with run_hosts() as make:
         host = make()
 
         async def floods(own, peer, connection):
@@ -239,7 +239,7 @@ def test_silently_departed_peer_is_no_longer_greeted(monkeypatch):
         await trio.to_thread.run_sync(wait_for, lambda: engine.joining)
         await connection.close()
 
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         (engine,) = made
         strangers.stranger(host.addresses[0], leaves)
@@ -256,7 +256,7 @@ def test_membership_messages_are_rate_limited(monkeypatch):
         await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 25)
         assert time.monotonic() - begun > 0.9
 
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         (engine,) = made
         strangers.stranger(host.addresses[0], floods)
@@ -276,7 +276,7 @@ def test_pending_unread_replies_are_bounded(monkeypatch):
         host.within(lambda: tasks.append(trio.lowlevel.current_statistics().tasks_living))
         await trio.to_thread.run_sync(wait_for, lambda: tasks)
 
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         (engine,) = made
         strangers.stranger(host.addresses[0], asks)
@@ -284,7 +284,7 @@ def test_pending_unread_replies_are_bounded(monkeypatch):
 
 
 def test_gossip_control_about_other_topics_and_hosts_is_ignored(monkeypatch):
-    made = noted(monkeypatch, main, "build_host")
+    made = record_results(monkeypatch, main, "build_host")
 
     async def prunes(own, peer, connection):
         stream = await own.new_stream(peer, [strangers.GOSSIP])
@@ -294,7 +294,7 @@ def test_gossip_control_about_other_topics_and_hosts_is_ignored(monkeypatch):
         await stream.write(b"\x08" + b"\xff" * 8)
         await strangers.ended(stream)
 
-    with running() as make:
+    with run_hosts() as make:
         third, host = make(), make()
         assert third.plan
         seed = third.plan.seed
@@ -325,7 +325,7 @@ def test_full_member_table_request_is_rate_limited_by_response_size(monkeypatch)
         await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 2)
         assert time.monotonic() - begun > 0.5
 
-    with engines(monkeypatch) as made, running() as make:
+    with record_engines(monkeypatch) as made, run_hosts() as make:
         host = make()
         (engine,) = made
         invented = [
@@ -339,7 +339,7 @@ def test_full_member_table_request_is_rate_limited_by_response_size(monkeypatch)
 
 def test_peer_cannot_store_values_in_the_dht_or_exhaust_its_slots(monkeypatch):
     monkeypatch.setattr(routing, "NUMBERS", replace(NUMBERS, p2p_dht_streams_max=3))
-    made = noted(monkeypatch, main, "build_host")
+    made = record_results(monkeypatch, main, "build_host")
     answered = []
 
     async def says(own, peer, message):
@@ -365,7 +365,7 @@ def test_peer_cannot_store_values_in_the_dht_or_exhaust_its_slots(monkeypatch):
         # Its first one has made room.
         await strangers.ended(silent[0])
 
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         strangers.stranger(host.addresses[0], asks)
         assert answered[0]
@@ -394,7 +394,7 @@ def test_idontwant_messages_do_not_count_as_a_flood(monkeypatch):
         await stream.write(b"\x08" + b"\xff" * 8)
         await trio.to_thread.run_sync(wait_for, found)
 
-    with running() as make:
+    with run_hosts() as make:
         host = make()
         strangers.stranger(host.addresses[0], says)
     assert "flood" not in reasons

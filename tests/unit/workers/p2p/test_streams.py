@@ -18,7 +18,7 @@ import trio.testing
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import noted, running
+from tests.unit.workers.p2p.running import record_results, run_hosts
 
 yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def test_message_larger_than_the_flow_control_window_arrives() -> None:
-    with running() as make:
+    with run_hosts() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         large = here.envelope(there.handle, payload={"x": "y" * 700_000})
@@ -51,7 +51,7 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(links.Pinger, "measure_rtt_ms", watched)
     monkeypatch.setattr(links.Pinger, "_ping_once", counted)
-    with running() as make:
+    with run_hosts() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         wait_for(lambda: len(pinged) > 20, what="pings")
@@ -68,7 +68,7 @@ def test_new_stream_sends_its_protocol_with_the_multistream_header(monkeypatch: 
         await write(own, data)
 
     monkeypatch.setattr(yamux.YamuxStream, "write", watched)
-    with running() as make:
+    with run_hosts() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         assert here.send_envelope(there.addresses[0], here.envelope(there.handle))
@@ -76,8 +76,8 @@ def test_new_stream_sends_its_protocol_with_the_multistream_header(monkeypatch: 
 
 
 def test_cancelled_write_leaves_the_connection_usable(monkeypatch):
-    made = noted(monkeypatch, main, "build_host")
-    with running() as make:
+    made = record_results(monkeypatch, main, "build_host")
+    with run_hosts() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         wait_for(lambda: there.peer_id in here.peers() and here.peer_id in there.peers())

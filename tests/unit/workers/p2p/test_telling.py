@@ -7,13 +7,13 @@ import pytest
 pytest.importorskip("libp2p")
 
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import running
+from tests.unit.workers.p2p.running import run_hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def test_site_is_notified_of_new_connections_and_refusals():
-    with running() as make:
+    with run_hosts() as make:
         here, there = make(), make()
         here.send_envelope(there.addresses[0], here.envelope(there.handle))
         wait_for(lambda: here.changes and there.changes, timeout_s=20, what="the connection to be told")

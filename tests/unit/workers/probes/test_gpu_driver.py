@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
 from tests.support.services import wait_for
-from tests.unit.workers.probes.test_gpu_probe import StandIn
+from tests.unit.workers.probes.test_gpu_probe import FakeNvml
 from workers.probes import gpu_driver
 from workers.probes.gpu import read_gpus
 from workers.probes.gpu_nvidia import read_gpu_processes
@@ -21,7 +21,7 @@ print(check_gpu_toolkit())
 """
 
 
-class HangingDriver(StandIn):
+class HangingDriver(FakeNvml):
     def __init__(self):
         super().__init__()
         self.recovered = threading.Event()

@@ -23,7 +23,7 @@ from workers.probes.gpu import list_gpu_uses
 GIB = 1 << 30
 
 
-class StandIn:
+class FakeNvml:
     """Two NVIDIA cards, the second of which does not tell its load; optionally a driver that fails."""
 
     NVMLError = type("NVMLError", (Exception,), {})
@@ -105,14 +105,14 @@ class StandIn:
 
 
 def test_fake_nvml_uses_the_names_of_the_real_module() -> None:
-    names = [name for name in dir(StandIn) if name.lower().startswith("nvml")]
+    names = [name for name in dir(FakeNvml) if name.lower().startswith("nvml")]
     assert len(names) == 27
     assert all(hasattr(pynvml, name) for name in names)
     assert issubclass(pynvml.NVMLError_LibraryNotFound, pynvml.NVMLError)
 
 
 def test_nvidia_cards_are_listed_with_identity_and_usage(tmp_path: Path) -> None:
-    library = StandIn()
+    library = FakeNvml()
     first, second = list_gpu_uses(library, tmp_path)
     assert (first.gpu.index, first.gpu.vendor, first.gpu.model) == (0, "NVIDIA", "NVIDIA A10")
     assert (first.gpu.uuid, first.gpu.pci_address) == ("GPU-0", "00000000:01:00.0")
@@ -124,7 +124,7 @@ def test_nvidia_cards_are_listed_with_identity_and_usage(tmp_path: Path) -> None
     assert library.open == 0
 
 
-class Sliced(StandIn):
+class Sliced(FakeNvml):
     """As an A100 in MIG mode answers: card 0 has two slices of up to seven, card 1 is whole."""
 
     def nvmlDeviceGetMaxMigDeviceCount(self, handle: int) -> int:
@@ -164,7 +164,7 @@ def test_mig_slices_replace_their_card(tmp_path: Path) -> None:
     assert request["DeviceIDs"] == ["MIG-2"]
 
 
-class Spark(StandIn):
+class Spark(FakeNvml):
     """As the driver of a DGX Spark answers: the GPU has no memory of its own."""
 
     def nvmlDeviceGetCount(self) -> int:
@@ -192,12 +192,14 @@ def test_unified_memory_gpu_reports_system_memory(tmp_path: Path) -> None:
 
 
 def test_a_lost_card_does_not_hide_the_other(tmp_path: Path) -> None:
-    assert [use.gpu.uuid for use in list_gpu_uses(StandIn(broken=0), tmp_path)] == ["GPU-1"]
+    assert [use.gpu.uuid for use in list_gpu_uses(FakeNvml(broken=0), tmp_path)] == ["GPU-1"]
 
 
-@pytest.mark.parametrize("error", [StandIn.NVMLError_LibraryNotFound(), StandIn.NVMLError("driver mismatch")])
+@pytest.mark.parametrize(
+    "error", [FakeNvml.NVMLError_LibraryNotFound(), FakeNvml.NVMLError("driver mismatch")]
+)
 def test_missing_driver_gives_no_gpus_and_no_error(tmp_path: Path, error: Exception) -> None:
-    assert list_gpu_uses(StandIn(init_error=error), tmp_path) == ()
+    assert list_gpu_uses(FakeNvml(init_error=error), tmp_path) == ()
 
 
 def test_real_nvml_library_does_not_raise_without_a_driver(tmp_path: Path) -> None:
@@ -232,7 +234,7 @@ def test_amd_and_intel_gpus_are_read_from_sysfs(tmp_path: Path) -> None:
     card(drm, "card2", "0000:09:00.0", {"vendor": "0x1a03"})
     (drm / "card0-HDMI-A-1").mkdir()
     (drm / "renderD128").mkdir()
-    *nvidia, intel, radeon = list_gpu_uses(StandIn(), drm)
+    *nvidia, intel, radeon = list_gpu_uses(FakeNvml(), drm)
     assert len(nvidia) == 2
     assert (intel.gpu.index, intel.gpu.vendor, intel.gpu.model) == (2, "Intel", "Intel 0x56a0")
     assert (intel.gpu.pci_address, intel.gpu.vram_bytes) == ("0000:00:02.0", 0)

@@ -11,13 +11,13 @@ from typing import Any
 import pynvml
 
 from node.machine.rules.gpus import Gpu
-from tests.unit.workers.probes.test_gpu_probe import GIB, StandIn
+from tests.unit.workers.probes.test_gpu_probe import GIB, FakeNvml
 from workers.probes.gpu_use import take_gpu_snapshot
 
 HELD = Gpu(index=0, vendor="NVIDIA", model="NVIDIA A10", uuid="GPU-0", vram_bytes=8 * GIB)
 
 
-class Working(StandIn):
+class BusyNvml(FakeNvml):
     """Two cards; on the first run processes 7 and 8, the second names its processes without their memory."""
 
     def nvmlDeviceGetComputeRunningProcesses_v3(self, handle: int) -> list[Any]:
@@ -31,7 +31,7 @@ def test_process_query_function_exists_in_the_real_nvml_module() -> None:
 
 
 def test_an_allocation_gets_its_own_memory_and_the_load_of_the_card() -> None:
-    library = Working()
+    library = BusyNvml()
     (portion,) = take_gpu_snapshot(library).compute_portions([HELD], (7, 1234))
     assert (portion["index"], portion["busy_percent"]) == (0, 37.0)
     assert (portion["vram_used_bytes"], portion["vram_granted_bytes"]) == (GIB, 8 * GIB)
@@ -39,13 +39,13 @@ def test_an_allocation_gets_its_own_memory_and_the_load_of_the_card() -> None:
 
 
 def test_allocation_gpu_memory_is_unknown_if_the_driver_does_not_report_it() -> None:
-    (portion,) = take_gpu_snapshot(Working()).compute_portions([Gpu(uuid="GPU-1")], (9,))
+    (portion,) = take_gpu_snapshot(BusyNvml()).compute_portions([Gpu(uuid="GPU-1")], (9,))
     assert portion["vram_used_bytes"] is None
     assert portion["vram_used_by_all_bytes"] == GIB
     assert portion["busy_percent"] is None
 
 
 def test_lost_card_or_missing_driver_gives_no_usage_and_no_error() -> None:
-    assert take_gpu_snapshot(Working(broken=0)).compute_portions([HELD], (7,)) == []
-    none = Working(init_error=StandIn.NVMLError_LibraryNotFound())
+    assert take_gpu_snapshot(BusyNvml(broken=0)).compute_portions([HELD], (7,)) == []
+    none = BusyNvml(init_error=FakeNvml.NVMLError_LibraryNotFound())
     assert take_gpu_snapshot(none).compute_portions([HELD], (7,)) == []

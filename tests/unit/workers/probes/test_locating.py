@@ -17,8 +17,8 @@ from node.capability.services import describe_location_source, find_node_coordin
 from node.machine.services.capacity import CapacityChecker
 from node.models import NetworkHost, Node, NodeEvent
 from node.outside import OUTSIDE
-from tests.support.mmdb import written
-from tests.unit.node.doorway import house
+from tests.support.mmdb import write_database
+from tests.unit.node.doorway import create_local_site
 from workers.probes import geoip
 from workers.tasks.locating import locate
 
@@ -44,7 +44,7 @@ databases = pytest.mark.django_db(transaction=True, databases=["default", "nonce
 
 @pytest.fixture
 def file(tmp_path, monkeypatch):
-    path = written(tmp_path / "places.mmdb", RECORDS)
+    path = write_database(tmp_path / "places.mmdb", RECORDS)
     monkeypatch.setenv(geoip.VARIABLE, str(path))
     return path
 
@@ -84,7 +84,7 @@ class Seen:
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.delenv("DMS_P2P", raising=False)
-    with house() as made:
+    with create_local_site() as made:
         later = timezone.now() + timedelta(days=1)  # it goes on living, however long the test takes
         NetworkHost.objects.create(pk=NetworkHost.ONE, state=NetworkHost.State.UP, beat_at=later)
         yield made

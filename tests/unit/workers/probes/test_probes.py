@@ -12,7 +12,7 @@ import pytest
 from capabilities.rules.full_disk import record_engine_roots
 from dmsweb.home import Home
 from node.machine.rules.hardware import HardwareFacts, MachineUsage
-from tests.support.services import free_port
+from tests.support.services import find_free_port
 from workers.probes import MachineProbe, cgroup, cpu, machine, ports
 from workers.probes.network import detect_own_address, is_port_busy
 from workers.probes.ports import describe_busy_ports, describe_port_holder, list_site_ports
@@ -62,7 +62,9 @@ def test_ports_in_use_are_seen_on_any_address_of_either_family() -> None:
         (socket.AF_INET6, socket.SOCK_STREAM, "::1"),
     ):
         with socket.socket(family, kind) as taken:
-            taken.bind((address, port := next(one for one in iter(free_port, 0) if not is_port_busy(one))))
+            taken.bind(
+                (address, port := next(one for one in iter(find_free_port, 0) if not is_port_busy(one)))
+            )
             if kind == socket.SOCK_STREAM:
                 taken.listen()
             assert is_port_busy(port), (family, kind)

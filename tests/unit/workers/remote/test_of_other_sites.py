@@ -35,13 +35,13 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import upsert_remote_node
-from tests.support.rows import instance_row
-from tests.support.tls_proxy import TlsProxy, tls_proxy
+from tests.support.rows import create_instance_row
+from tests.support.tls_proxy import TlsProxy, run_tls_proxy
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import asks, steps
-from tests.unit.node.doorway import House, house
-from tests.unit.node.host_seen import HostSeen, host_sees
-from tests.unit.node.other_site import Other, reachable
+from tests.unit.deployments.played_site import make_messages_due, step_parts
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.host_seen import FakeP2pHost, install_fake_host
+from tests.unit.node.other_site import FakeSite, make_reachable
 from workers.remote import logs
 from workers.remote.samples import RemoteSampler
 from workers.streams.log import storage
@@ -53,7 +53,7 @@ BEGIN_NS = 1_700_000_000 * SECOND_NS
 LINES = [(BEGIN_NS + index * SECOND_NS, 1 + index % 2, b"line %d\n" % index) for index in range(10)]
 
 
-class Provider(Other):
+class LogProvider(FakeSite):
     """Another site that has a log of ten lines and gives three at a time."""
 
     def __init__(self) -> None:
@@ -95,32 +95,32 @@ class Provider(Other):
 
 
 @pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
     monkeypatch.setattr(storage, "get_logs_root", lambda: tmp_path)
-    with house() as made:
+    with create_local_site() as made:
         yield made
 
 
 @pytest.fixture
-def there(here: House) -> Iterator[Provider]:
-    with reachable(Provider()) as other:
+def there(here: LocalSite) -> Iterator[LogProvider]:
+    with make_reachable(LogProvider()) as other:
         yield other  # type: ignore[misc]
 
 
 @pytest.fixture
-def row(here: House, there: Provider) -> Allocation:
+def row(here: LocalSite, there: LogProvider) -> Allocation:
     """An allocation of a running deployment of this site, on a node of that one."""
     peer = upsert_peer(there.record(), Peer.Via.JOINED)
     node = upsert_remote_node(peer, there.key.public.peer_id(), there.actor, {})
-    tree = world.ensemble({"one": world.allocation("service")})
-    deployment = world.submit(here.node, here.person, tree)
+    tree = world.make_ensemble({"one": world.make_allocation("service")})
+    deployment = world.submit_ensemble(here.node, here.person, tree)
     Deployment.objects.filter(pk=deployment.pk).update(
         status=states.RUNNING, running_at=timezone.now(), attempt=3
     )
     Part.objects.create(
         deployment=deployment, site=there.did, epoch=3, whole=True, state=Part.State.ALLOCATED
     )
-    return instance_row(
+    return create_instance_row(
         deployment, node, "here.one", round=3, status="running", attempt=1, execution_id="x-1"
     )
 
@@ -132,7 +132,7 @@ def text(row: Allocation, **query: Any) -> bytes:
 WHOLE = b"".join(line for _, _, line in LINES)
 
 
-def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, there: Provider) -> None:
+def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, there: LogProvider) -> None:
     assert text(row) == WHOLE
     assert [what for what, _ in there.asked] == ["logs"] * 4
     assert there.asked[0][1]["AllocName"] == "here.one"
@@ -142,7 +142,7 @@ def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, th
     assert text(row, follow=True) == WHOLE
 
 
-def test_log_options_are_forwarded_to_the_remote_site(row: Allocation, there: Provider) -> None:
+def test_log_options_are_forwarded_to_the_remote_site(row: Allocation, there: LogProvider) -> None:
     since = timezone.now()
     text(row, stream="stderr", tail=5, since=since, attempt=-1)
     asked = there.asked[0][1]
@@ -150,7 +150,9 @@ def test_log_options_are_forwarded_to_the_remote_site(row: Allocation, there: Pr
     assert asked["Since"] == since.isoformat()
 
 
-def test_unreachable_or_refusing_site_fails_the_log_request_at_once(row: Allocation, there: Provider) -> None:
+def test_unreachable_or_refusing_site_fails_the_log_request_at_once(
+    row: Allocation, there: LogProvider
+) -> None:
     there.failures = [Unreachable("connect", "no connection to there") for _ in range(9)]
     with pytest.raises(Unreachable, match="no connection"):
         AllocationLogs().read(row.pk, LogQuery())
@@ -160,7 +162,7 @@ def test_unreachable_or_refusing_site_fails_the_log_request_at_once(row: Allocat
         AllocationLogs().read(row.pk, LogQuery())
 
 
-def test_log_follower_resumes_at_its_position_after_an_outage(row: Allocation, there: Provider) -> None:
+def test_log_follower_resumes_at_its_position_after_an_outage(row: Allocation, there: LogProvider) -> None:
     chunks = AllocationLogs().read(row.pk, LogQuery(follow=True))
     found = next(chunks)
     there.failures = [Unreachable("connect", "no connection") for _ in range(3)]
@@ -169,7 +171,9 @@ def test_log_follower_resumes_at_its_position_after_an_outage(row: Allocation, t
     assert (found.replace(notice, b""), found.count(notice)) == (WHOLE, 1)
 
 
-def test_attempt_on_an_unreachable_site_is_not_reported_as_unknown(row: Allocation, there: Provider) -> None:
+def test_attempt_on_an_unreachable_site_is_not_reported_as_unknown(
+    row: Allocation, there: LogProvider
+) -> None:
     storage.store_log_pieces(row, 1, [LINES])
     Allocation.objects.update(attempt=3)
     there.failures = [Unreachable("connect", "no connection") for _ in range(9)]
@@ -177,7 +181,7 @@ def test_attempt_on_an_unreachable_site_is_not_reported_as_unknown(row: Allocati
         text(row, attempt=2)
 
 
-def test_log_of_an_ended_remote_allocation_is_stored_locally(row: Allocation, there: Provider) -> None:
+def test_log_of_an_ended_remote_allocation_is_stored_locally(row: Allocation, there: LogProvider) -> None:
     part = Part.objects.get()
     told = {"name": "one", "node": "here", "status": "completed", "attempt": 1, "exit_code": 0}
     told["ended_at"] = timezone.now().isoformat()
@@ -197,7 +201,7 @@ def test_log_of_an_ended_remote_allocation_is_stored_locally(row: Allocation, th
 
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_endless_remote_log_is_not_fetched_forever(
-    row: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, goes_on: bool
+    row: Allocation, there: LogProvider, monkeypatch: pytest.MonkeyPatch, goes_on: bool
 ) -> None:
     monkeypatch.setattr(logs, "NUMBERS", replace(NUMBERS, log_max_bytes=2 * logs.PART_MIN_BYTES))
     Allocation.objects.update(status="completed", ended_at=timezone.now())
@@ -212,7 +216,7 @@ def test_endless_remote_log_is_not_fetched_forever(
     assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
-def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: Provider) -> None:
+def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: LogProvider) -> None:
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     there.failures = [Unreachable("connect", "no connection") for _ in range(2)]
     logs.keep_if_due(row.pk)
@@ -225,22 +229,22 @@ def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: Provi
 
 def beside_another(row: Allocation) -> None:
     """Give the allocation a neighbour, so that its stop does not end the part."""
-    tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
+    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
     add_version_if_changed(row.deployment, world.parse_or_refuse(tree)[0], author="")
-    instance_row(
+    create_instance_row(
         row.deployment, row.node, "here.two", round=3, status="running", attempt=1, execution_id="y-1"
     )
 
 
-def controls(there: Provider) -> list[str]:
+def controls(there: LogProvider) -> list[str]:
     return [what for what, _ in there.asked if what != "state"]
 
 
-def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Provider) -> None:
+def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: LogProvider) -> None:
     beside_another(row)
     for ask in (request_allocation_restart, request_allocation_stop):
         ask(row, actor="did:key:x", name="alice")
-        steps(row.deployment)
+        step_parts(row.deployment)
     assert controls(there) == ["restart", "shutdown"]
     texts = list(DeploymentEvent.objects.filter(allocation=row).values_list("text", flat=True))
     assert texts == [
@@ -262,16 +266,18 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Pr
         request_allocation_stop(row, actor="did:key:x", name="alice")
 
 
-def test_a_start_after_a_stop_that_has_not_been_sent_is_a_restart(row: Allocation, there: Provider) -> None:
+def test_a_start_after_a_stop_that_has_not_been_sent_is_a_restart(
+    row: Allocation, there: LogProvider
+) -> None:
     beside_another(row)
     for ask in (request_allocation_stop, request_allocation_start):
         ask(row, actor="did:key:x", name="alice")
-    steps(row.deployment)
+    step_parts(row.deployment)
     assert controls(there) == ["restart"]
 
 
 def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
-    row: Allocation, there: Provider
+    row: Allocation, there: LogProvider
 ) -> None:
     Allocation.objects.update(status="failed", desired="retire", current=False)
     successor = Allocation.objects.get()
@@ -287,20 +293,20 @@ def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
     [Unreachable("answer", "no answer in time"), Unreachable("connect", "nobody listens", again=True)],
 )
 def test_unanswered_stop_stays_pending_and_is_resent(
-    row: Allocation, there: Provider, fault: Unreachable
+    row: Allocation, there: LogProvider, fault: Unreachable
 ) -> None:
     beside_another(row)
     there.failures = [fault] * 9
     request_allocation_stop(row, actor="did:key:x", name="alice")
-    steps(row.deployment)
+    step_parts(row.deployment)
     row.refresh_from_db()
     assert (row.stopping, controls(there)) == (True, [])
     there.failures = []
-    asks(row.deployment)
+    make_messages_due(row.deployment)
     assert controls(there) == ["shutdown"]
 
 
-def test_remote_usage_is_sampled_once_with_local_timestamps(row: Allocation, there: Provider) -> None:
+def test_remote_usage_is_sampled_once_with_local_timestamps(row: Allocation, there: LogProvider) -> None:
     sampler = RemoteSampler()
     before = timezone.now()
     assert [sampler.collect_samples(), sampler.collect_samples(), RemoteSampler().collect_samples()] == [
@@ -318,7 +324,7 @@ def test_remote_usage_is_sampled_once_with_local_timestamps(row: Allocation, the
     assert RemoteSampler().collect_samples() == 0
 
 
-def test_only_known_fields_of_remote_gpu_usage_are_stored(row: Allocation, there: Provider) -> None:
+def test_only_known_fields_of_remote_gpu_usage_are_stored(row: Allocation, there: LogProvider) -> None:
     gpu = {
         "index": 1,
         "model": "x" * 200,
@@ -343,7 +349,7 @@ def test_only_known_fields_of_remote_gpu_usage_are_stored(row: Allocation, there
     }
 
 
-def test_terminal_refused_by_the_remote_site_reports_the_reason(row: Allocation, there: Provider) -> None:
+def test_terminal_refused_by_the_remote_site_reports_the_reason(row: Allocation, there: LogProvider) -> None:
     there.refusal = Refusal("too_many_sessions", "this site has 64 terminals open", status=429)
     with pytest.raises(OpenFailedError, match="64 terminals") as refused:
         AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
@@ -357,7 +363,7 @@ def test_terminal_refused_by_the_remote_site_reports_the_reason(row: Allocation,
     AllocationTerminals().end(row.pk, "handle")
 
 
-def test_malformed_log_response_is_rejected(row: Allocation, there: Provider) -> None:
+def test_malformed_log_response_is_rejected(row: Allocation, there: LogProvider) -> None:
     there.answer = lambda envelope: {"Data": "x", "Cursor": "", "EOF": True}
     with pytest.raises(Unreachable, match="not a part of a log"):
         text(row)
@@ -373,34 +379,34 @@ def says_hello(connection: ServerConnection) -> None:
 @pytest.fixture
 def door(tmp_path: Path) -> Iterator[TlsProxy]:
     """The other site's door to terminals, with a certificate that it made itself."""
-    with serve(says_hello, "127.0.0.1", 0) as server, tls_proxy(tmp_path) as proxy:
+    with serve(says_hello, "127.0.0.1", 0) as server, run_tls_proxy(tmp_path) as proxy:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         proxy.upstream = server.socket.getsockname()
         yield proxy
 
 
 def test_terminal_uses_https_with_the_site_certificate_when_messages_use_libp2p(
-    row: Allocation, there: Provider, door: TlsProxy
+    row: Allocation, there: LogProvider, door: TlsProxy
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
     dead, good = "https://127.0.0.1:1", f"https://127.0.0.1:{door.port}"
     upsert_peer(there.record(addresses=[multiaddr, dead, good], tls=door.fingerprint), Peer.Via.HELLO)
     Peer.objects.update(used_address=multiaddr)
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
-    with host_sees(HostSeen()):
+    with install_fake_host(FakeP2pHost()):
         terminal = AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
     assert (terminal.read(), terminal.read(), terminal.wait()) == (("stdout", b"hello"), None, 7)
     terminal.close()
 
 
 def test_terminal_is_unreachable_if_it_needs_libp2p_and_the_host_is_down(
-    row: Allocation, there: Provider
+    row: Allocation, there: LogProvider
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
     upsert_peer(there.record(addresses=[multiaddr]), Peer.Via.HELLO)
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with (
-        host_sees(HostSeen()),
+        install_fake_host(FakeP2pHost()),
         pytest.raises(OpenFailedError, match="the libp2p host of this site does not run") as refused,
     ):
         AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))

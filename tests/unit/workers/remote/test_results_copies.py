@@ -42,7 +42,7 @@ from node.actors.dispatch import get_behavior, run_and_audit_handler
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import upsert_peer
-from tests.support.rows import spec_document
+from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from tests.unit.deployments import world
 from tests.unit.workers.remote.test_of_other_sites import here, row, there
@@ -83,7 +83,7 @@ def job(here, there, row, tmp_path, monkeypatch):
     (out := tmp_path / "container" / "work" / "out").mkdir(parents=True)
     (out / "weights").write_bytes(WEIGHTS)
     executor, sent = FolderExecutor(tmp_path / "container"), []
-    Allocation.objects.update(executor="docker", spec=spec_document(results=["out"]))
+    Allocation.objects.update(executor="docker", spec=make_spec_document(results=["out"]))
     row.refresh_from_db()
     Job.objects.create(deployment=row.deployment, site=there.did, epoch=3)
     grant_ensemble_access(there.did, row.deployment_id)
@@ -341,14 +341,14 @@ def test_copies_of_an_ended_job_expire_with_their_files(job):
 
 
 def test_only_jobs_on_online_machines_of_current_releases_are_copied(job, here):
-    tree = world.ensemble(
+    tree = world.make_ensemble(
         {
-            "one": world.allocation(
+            "one": world.make_allocation(
                 "task", results=["out"], executor="docker", execution={"type": "docker", "image": "x"}
             )
         }
     )
-    Allocation.objects.update(version=world.submit(here.node, here.person, tree).version)
+    Allocation.objects.update(version=world.submit_ensemble(here.node, here.person, tree).version)
     assert results_copies.list_due_copies() == [job.row.pk]
     for model, change, undo in (
         (Peer, {"version": "0.5.0"}, {"version": "0.6.0"}),

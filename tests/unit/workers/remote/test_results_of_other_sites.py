@@ -24,9 +24,9 @@ from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import load_recorded_results, record_results
 from deployments.storage.files.views import build_results_response
 from node.actors.rules.envelope import Envelope
-from tests.support.archives import archive_of
-from tests.support.rows import spec_document
-from tests.unit.workers.remote.test_of_other_sites import Provider, here, row, there
+from tests.support.archives import make_archive
+from tests.support.rows import make_spec_document
+from tests.unit.workers.remote.test_of_other_sites import LogProvider, here, row, there
 from workers.remote.logs import list_pending_remote_logs
 from workers.remote.results import fetch_if_due, list_pending_remote_results
 from workers.streams.log import retention, storage
@@ -46,11 +46,11 @@ def archive_with(content: bytes) -> bytes:
 
 
 @pytest.fixture
-def ended(row: Allocation, there: Provider) -> Allocation:
+def ended(row: Allocation, there: LogProvider) -> Allocation:
     """The second attempt of an allocation has ended on the other site, and has left the file `out`."""
     offer(there, archive_with(b"learned"))
     row.spec, row.status, row.attempt, row.ended_at = (
-        spec_document(results=["out"]),
+        make_spec_document(results=["out"]),
         "failed",
         2,
         timezone.now(),
@@ -59,7 +59,7 @@ def ended(row: Allocation, there: Provider) -> Allocation:
     return row
 
 
-def offer(there: Provider, archive: bytes) -> None:
+def offer(there: LogProvider, archive: bytes) -> None:
     def answer(envelope: Envelope) -> dict[str, Any]:
         asked: Any = envelope.payload()
         data = base64.b64encode(archive[asked["Offset"] :][: asked["Bytes"]]).decode()
@@ -150,10 +150,10 @@ def test_late_results_of_an_earlier_attempt_are_not_taken_for_the_newest(ended: 
     assert find_saved_results(ended).attempt == 3
 
 
-def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: Provider) -> None:
+def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: LogProvider) -> None:
     offer(
         there,
-        archive_of("work/out=learned", "../up", "/etc/passwd", "work/null:c", "way>/etc", "way/x").read(),
+        make_archive("work/out=learned", "../up", "/etc/passwd", "work/null:c", "way>/etc", "way/x").read(),
     )
     fetch_if_due(ended.pk)
     with tarfile.open(get_attempt_folder(ended, 2) / RESULTS) as tar:
@@ -163,7 +163,7 @@ def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there
 def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allocation) -> None:
     get_attempt_folder(ended, 2).mkdir(parents=True)
     (get_attempt_folder(ended, 2) / RESULTS).write_bytes(
-        archive_of("../up", "null:c", "work/out=learned").read()
+        make_archive("../up", "null:c", "work/out=learned").read()
     )
     whole, rest = (body(build_results_response(ended, ended.owner, "", offset)) for offset in (0, 600))
     with tarfile.open(fileobj=io.BytesIO(whole)) as tar:
@@ -175,7 +175,12 @@ def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allo
     ("most", "cut", "why"), [(1 << 30, 700, "came damaged"), (1, None, "this site takes 1")]
 )
 def test_results_that_cannot_be_fetched_are_reported_as_missing(
-    ended: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, most: int, cut: int | None, why: str
+    ended: Allocation,
+    there: LogProvider,
+    monkeypatch: pytest.MonkeyPatch,
+    most: int,
+    cut: int | None,
+    why: str,
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", most)
     offer(there, archive_with(bytes(600_000))[:cut])

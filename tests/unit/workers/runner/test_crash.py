@@ -20,7 +20,7 @@ from deployments.models import Allocation
 from node.outside import OUTSIDE
 from node.pages import live
 from tests.support import runner as run
-from tests.support.examples import search_length, search_seed, tries_all
+from tests.support.examples import get_search_length, get_search_seed, is_full_run
 from tests.unit.deployments import world
 from tests.unit.workers.runner.crash.life import Life
 from tests.unit.workers.runner.crash.points import given_time, in_memory
@@ -31,9 +31,9 @@ from workers.runner import reconciliation, stop_actions
 
 # Its worlds are copies of a database in memory.
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
-LIVES = int(os.environ.get("DMS_CRASH_LIVES", search_length(9)))
+LIVES = int(os.environ.get("DMS_CRASH_LIVES", get_search_length(9)))
 POINTS_MAX = int(os.environ.get("DMS_CRASH_POINTS", "4"))
-SEED = int(os.environ.get("DMS_CRASH_SEED", search_seed()))
+SEED = int(os.environ.get("DMS_CRASH_SEED", get_search_seed()))
 STEPS = 40
 KINDS = {
     *("a commit", "a write", "a wake-up", "a network made", "a creation", "a start", "a stop", "a kill"),
@@ -95,12 +95,12 @@ def test_crash_at_any_step_loses_no_acknowledged_change(
             f"just after {told}"
         )
     # One life does not meet every kind of moment.
-    assert set(hit) == KINDS if tries_all() else set(hit) >= {"a commit", "a start", "a stop"}
+    assert set(hit) == KINDS if is_full_run() else set(hit) >= {"a commit", "a start", "a stop"}
 
 
 @pytest.mark.django_db(transaction=True)
 def test_service_waits_for_dependencies_after_engine_restart(site: Site) -> None:
-    site.submit(world.ensemble({"base": part(), "app": part(depends_on=["base"])}))
+    site.submit(world.make_ensemble({"base": part(), "app": part(depends_on=["base"])}))
     for _ in range(3):
         site.sweep()
     app, base = Allocation.objects.order_by("name")
@@ -119,7 +119,7 @@ def test_new_version_waits_until_previous_version_releases_its_volume(
     site: Site, name: str, said: str
 ) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
-    tree = world.ensemble({"db": part(volume=[volume])})
+    tree = world.make_ensemble({"db": part(volume=[volume])})
     site.submit(tree, name="shop")
     site.sweep()
     (before,) = Allocation.objects.all()
@@ -128,7 +128,7 @@ def test_new_version_waits_until_previous_version_releases_its_volume(
     deployment_advance(site.told.deployments[-1])
     after = Allocation.objects.exclude(pk=before.pk).get()
     alive = site.engine.machine.alive
-    run.allocation_start(after.pk)
+    run.start_allocation(after.pk)
     assert [one.allocation_id for one in alive()] == [before.pk]
     after.refresh_from_db()
     assert after.progress.startswith(f"waits until {said} (")

@@ -28,8 +28,8 @@ def test_deployment_ends_after_its_last_execution_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = world.make_node()
-    tree = world.ensemble({name: world.allocation() for name in ("one", "two")})
-    deployment = world.submit(node, world.make_owner(), tree)
+    tree = world.make_ensemble({name: world.make_allocation() for name in ("one", "two")})
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass
     one, two = Allocation.objects.order_by("name")
@@ -66,8 +66,8 @@ def test_deployment_ends_after_its_last_execution_is_removed(
 def test_removal_triggers_cleanup_only_if_deployment_already_ended(
     monkeypatch: pytest.MonkeyPatch, ended_meanwhile: bool
 ) -> None:
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
     )
     deployment_advance(deployment.pk)
     row = Allocation.objects.get()
@@ -83,14 +83,16 @@ def test_removal_triggers_cleanup_only_if_deployment_already_ended(
     monkeypatch.setattr(stop_actions, "get_allocation_executor", lambda _: executor)
     monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
     monkeypatch.setattr(sync, "wake_nodes", lambda changed, task: cleaned.extend(key for _, key in changed))
-    run.collect(row.execution_id)
+    run.collect_execution(row.execution_id)
     assert (Deployment.objects.get().status, cleaned) == (states.COMPLETED, [deployment.pk] * ended_meanwhile)
 
 
 def running(kind="task", **execution):
-    allocation = world.allocation(kind)
+    allocation = world.make_allocation(kind)
     allocation["execution"] |= execution
-    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble({"one": allocation}))
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"one": allocation})
+    )
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass
     assert world.started(Allocation.objects.get())
@@ -109,7 +111,7 @@ def test_task_completed_before_its_stop_is_not_rerun(monkeypatch):
         stop_actions, "get_allocation_executor", lambda _: SimpleNamespace(stop=lambda *_: ended, **nothing)
     )
     monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
-    run.allocation_stop(row.pk)
+    run.stop_allocation(row.pk)
     assert list(Allocation.objects.values_list("status", "desired")) == [("completed", "run")]
 
 

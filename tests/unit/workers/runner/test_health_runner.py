@@ -69,9 +69,10 @@ class Bench:
         for number in range(owners):
             owner = world.make_owner(f"owner{number}")
             tree = {
-                f"a{index}": world.allocation("service", healthcheck=CHECK | check) for index in range(count)
+                f"a{index}": world.make_allocation("service", healthcheck=CHECK | check)
+                for index in range(count)
             }
-            deployment = world.submit(self.node, owner, world.ensemble(tree))
+            deployment = world.submit_ensemble(self.node, owner, world.make_ensemble(tree))
             deployment_advance(deployment.pk)
         for row in Allocation.objects.all():
             assert world.started(row)

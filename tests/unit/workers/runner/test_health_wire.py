@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from tests.support.require import ROOT, require
 from workers.runner.health import checks as module
 from workers.runner.health.checks import HealthCheckTarget, run_health_check
@@ -57,7 +57,9 @@ def said(answer: bytes) -> socket.socket:
 
 
 @settings(
-    max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=count_examples(150),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(
     st.lists(st.one_of(PIECES, st.binary(max_size=20)), max_size=8).map(b"".join),

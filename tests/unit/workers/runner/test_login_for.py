@@ -16,8 +16,8 @@ pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
 
 def test_a_workload_of_another_site_does_not_get_the_operators_login(settings: Any) -> None:
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"a": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"a": world.make_allocation()})
     )
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass

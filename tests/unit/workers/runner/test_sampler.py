@@ -13,7 +13,7 @@ from deployments.models import Allocation, AllocationSample
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.unit.deployments import world
-from tests.unit.workers.probes.test_gpu_use import HELD, Working
+from tests.unit.workers.probes.test_gpu_use import HELD, BusyNvml
 from workers.executors.base import Cause, ExecutionStats, ExecutorError
 from workers.probes.gpu_use import take_gpu_snapshot
 from workers.runner import samples
@@ -52,8 +52,10 @@ def running(node: Node, executor: str = "process") -> Allocation:
     execution: dict[str, Any] = {"type": executor, "cmd": ["true"]}
     if executor == "docker":
         execution["image"] = "busybox"
-    tree = world.ensemble({"one": world.allocation("service", executor=executor, execution=execution)})
-    deployment = world.submit(node, world.make_owner(f"of-{executor}"), tree)
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service", executor=executor, execution=execution)}
+    )
+    deployment = world.submit_ensemble(node, world.make_owner(f"of-{executor}"), tree)
     deployment_advance(deployment.pk)
     allocation = deployment.allocations.get()
     assert world.started(allocation)
@@ -89,7 +91,7 @@ def test_ended_allocations_are_no_longer_sampled_or_tracked() -> None:
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
     measuring.sample_allocations()
-    world.ended(allocation, "completed")
+    world.report_ended(allocation, "completed")
     assert measuring.sample_allocations() == 0
     assert measuring._previous_readings == {}
 
@@ -99,7 +101,7 @@ def test_sample_includes_usage_of_granted_gpus(monkeypatch: pytest.MonkeyPatch) 
     node = world.make_node()
     allocation = running(node)
     Allocation.objects.update(granted=allocation.granted | {"gpus": [HELD.document()]})
-    monkeypatch.setattr(samples, "take_gpu_snapshot", lambda: take_gpu_snapshot(Working()))
+    monkeypatch.setattr(samples, "take_gpu_snapshot", lambda: take_gpu_snapshot(BusyNvml()))
     samples.Sampler(node, {"process": Counting()}).sample_allocations()  # type: ignore[dict-item]
     (gpu,) = AllocationSample.objects.get().gpus
     assert (gpu["busy_percent"], gpu["vram_used_bytes"], gpu["vram_granted_bytes"]) == (

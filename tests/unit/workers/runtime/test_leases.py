@@ -15,8 +15,8 @@ from deployments.models import Allocation, Deployment, Job
 from node.workers.rules import HOST_VARIABLE
 from tests.support.runner import InlineRunner
 from tests.unit.deployments.played_orchestrator import allocate
-from tests.unit.node.doorway import House
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import LocalSite
+from tests.unit.node.other_site import FakeSite
 from tests.unit.workers.tasks.test_jobs_told import ID, here, orchestrator  # noqa: F401 - fixtures
 from workers.runtime import leases
 from workers.runtime.leases import JobLeaseKeeper
@@ -27,7 +27,7 @@ STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 
 
 @pytest.fixture
-def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  # noqa: F811
+def killed(orchestrator: FakeSite, monkeypatch: pytest.MonkeyPatch) -> list[str]:  # noqa: F811
     """Let the job run with a lease, and return the executions that are killed."""
     allocate(ensure_peer_identity(orchestrator.did), lease_s=LEASE_S)
     Allocation.objects.update(status=Allocation.Status.RUNNING, execution_id="one-1")
@@ -38,7 +38,7 @@ def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  
 
 
 @pytest.fixture
-def keeper(here: House) -> JobLeaseKeeper:  # noqa: F811
+def keeper(here: LocalSite) -> JobLeaseKeeper:  # noqa: F811
     return JobLeaseKeeper(here.node, InlineRunner(here.node.pk))
 
 

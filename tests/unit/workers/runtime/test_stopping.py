@@ -30,7 +30,7 @@ from node.outside import OUTSIDE
 from node.peers.services import outgoing
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
 from tests.unit.deployments import world
-from tests.unit.node.machines import StillProbe
+from tests.unit.node.machines import FixedProbe
 from workers.probes import benchmark as probes
 from workers.storage.files.downloads import ensure_downloaded
 from workers.storage.files.store import BundleStore
@@ -88,8 +88,8 @@ def test_interrupted_request_to_a_site_stays_due_without_counting_a_try(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, part_ask_timeout_s=2 * WAIT_S))
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
     )
     with silent_server() as address:
         peer = site_at(address)
@@ -119,7 +119,9 @@ def test_interrupted_message_delivery_does_not_count_as_an_attempt() -> None:
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
     node = world.make_node()
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
     with silent_server() as address:
         request = BidRequest.objects.create(
             deployment=deployment,
@@ -151,9 +153,9 @@ def test_interrupted_download_stays_a_partial_file(
 
 @pytest.mark.django_db
 def test_interrupted_benchmark_is_requested_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     monkeypatch.setattr(
-        StillProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
+        FixedProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
     )
     node = world.make_node()
     row = benchmark.request_benchmark(node)
@@ -165,12 +167,12 @@ def test_interrupted_benchmark_is_requested_again(tmp_path: Path, monkeypatch: p
 
 @pytest.mark.django_db
 def test_abandoned_benchmark_stores_no_results(monkeypatch: pytest.MonkeyPatch) -> None:
-    def paused(probe: StillProbe, budget_s: float) -> dict[str, Any]:
+    def paused(probe: FixedProbe, budget_s: float) -> dict[str, Any]:
         benchmark.sweep_benchmarks(node, timezone.now().replace(year=2100, day=1))
         return {}
 
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
-    monkeypatch.setattr(StillProbe, "benchmark", paused)
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
+    monkeypatch.setattr(FixedProbe, "benchmark", paused)
     node = world.make_node()
     benchmark.measure(benchmark.request_benchmark(node).pk)
     assert BenchmarkRun.objects.get().status == "failed"

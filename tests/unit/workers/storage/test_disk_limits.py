@@ -40,10 +40,10 @@ class Engine:
 def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     """A service with 1 GiB of disk that mounts the volume `data`."""
     node, owner = world.make_node(), world.make_owner()
-    mounting = world.allocation(
+    mounting = world.make_allocation(
         "service", volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d"}]
     )
-    deployment = world.submit(node, owner, world.ensemble({"app": mounting}))
+    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"app": mounting}))
     deployment_advance(deployment.pk)
     found = deployment.allocations.get()
     volume = record_volume_mount(node, owner=owner, folder="f", name="data", now=timezone.now())

@@ -17,7 +17,7 @@ from deployments.models import Allocation, Quota
 from node.models import Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import Partner
+from tests.unit.deployments.billing.cost.books import PartnerSite
 from workers.executors.base import Cause
 from workers.runner import free_disk
 from workers.streams.log.storage import RESULTS, get_attempt_folder
@@ -64,9 +64,9 @@ def machine(db: None, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 def submit_job(offer_gib: int = 50, **changes: Any) -> Allocation:
-    task = world.allocation(resources=RESOURCES, results=["out", "logs"]) | changes
+    task = world.make_allocation(resources=RESOURCES, results=["out", "logs"]) | changes
     node = world.make_node(disk_bytes=offer_gib * GIB)
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"main": task}))
+    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble({"main": task}))
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 
@@ -123,7 +123,7 @@ def test_job_is_limited_by_the_share_of_one_owner(machine: Machine) -> None:
 
 
 def test_job_is_limited_by_the_disk_in_its_contract(machine: Machine) -> None:
-    partner = Partner(world.make_node())
+    partner = PartnerSite(world.make_node())
     contract = partner.contract(resource_configuration={"disk": {"size": 8 * GIB}})
     guest = partner.guest("main", contract=contract, resources=RESOURCES)
     guest.run("main")

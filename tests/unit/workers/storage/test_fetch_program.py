@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from tests.support.download_server import DownloadServer, hash_content
-from tests.support.hub import COMMITS, MODELS, TOKEN, hub
+from tests.support.hub import COMMITS, MODELS, TOKEN, run_hub
 from tests.support.require import require
 from workers.storage.fetch.download import DownloadError
 from workers.storage.fetch.program import download_from_hub, download_from_s3, download_from_web
@@ -80,7 +80,7 @@ def test_hub_download_adds_only_the_files_of_the_revision(tmp_path, before):
     for name, data in before.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(data)
-    with hub("127.0.0.1") as server:
+    with run_hub("127.0.0.1") as server:
         download_from_hub("hf://lab/tiny@v1", tmp_path, TOKEN, server.url, [])
     assert read_files(tmp_path) == before | MODELS[COMMITS["v1"]]
     assert (tmp_path / ".cache").exists() == bool(before)

@@ -43,14 +43,14 @@ def folder(tmp_path: Path) -> Path:
     return top
 
 
-def filled(store: BundleStore, path: Path) -> str:
+def upload_folder(store: BundleStore, path: Path) -> str:
     """Upload a folder as the command line does, without a site."""
     return scan_into_bundle(path, lambda digest, data: store.add(data), dated=True).digest
 
 
 def test_folder_round_trips_through_the_store(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
-    digest = filled(store, folder)
+    digest = upload_folder(store, folder)
     assert store.commit_bundle(digest).entries == 9
     tree = ensure_bundle_tree(store, digest)
     assert (tree / "sub" / "large").read_bytes() == LARGE == (tree / "link").read_bytes()
@@ -81,7 +81,7 @@ def test_folder_round_trips_through_the_store(tmp_path: Path, folder: Path) -> N
 
 def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
-    digest = filled(store, folder / "sub" / "large")
+    digest = upload_folder(store, folder / "sub" / "large")
     store.commit_bundle(digest)
     assert ensure_bundle_tree(store, digest).read_bytes() == LARGE
     with tarfile.open(
@@ -92,7 +92,7 @@ def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> Non
         assert tar.getnames() == ["model.bin"]
 
 
-class Played:
+class FakeStoreNode:
     """Another node that has everything, and sometimes sends nonsense."""
 
     name = "the other node"
@@ -110,8 +110,8 @@ class Played:
 
 def test_damaged_chunk_is_detected_and_fetched_again(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
-    digest = filled(there, folder)
-    source = Played(there)
+    digest = upload_folder(there, folder)
+    source = FakeStoreNode(there)
     fetch_bundle_and_run(here, digest, source, lambda: here.verify(digest))
     assert len(source.asked) == len(set(source.asked)) == len(list((tmp_path / "here").glob("parts/*/*")))
 
@@ -128,9 +128,9 @@ def test_damaged_chunk_is_detected_and_fetched_again(tmp_path: Path, folder: Pat
 
 def test_concurrent_starts_fetch_a_bundle_once(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
-    digest, waits = filled(there, folder), threading.Event()
+    digest, waits = upload_folder(there, folder), threading.Event()
 
-    class Slow(Played):
+    class Slow(FakeStoreNode):
         def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
             assert waits.wait(10), "the second start does not wait for the first"
             return super().fetch(digest, groups)
@@ -156,9 +156,9 @@ def test_chunk_consumed_by_another_version_during_a_fetch_is_fetched_again(
     tmp_path: Path, folder: Path
 ) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
-    digest, rounds = filled(there, folder), []
+    digest, rounds = upload_folder(there, folder), []
 
-    class Taking(Played):
+    class Taking(FakeStoreNode):
         def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
             yield from super().fetch(digest, groups)
             if len(rounds) == 1:
@@ -171,7 +171,7 @@ def test_chunk_consumed_by_another_version_during_a_fetch_is_fetched_again(
 
 def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
-    whole, part = filled(store, folder), filled(store, folder / "sub")
+    whole, part = upload_folder(store, folder), upload_folder(store, folder / "sub")
     for digest in (whole, part):
         store.commit_bundle(digest)
     ensure_bundle_tree(store, whole)
@@ -186,7 +186,7 @@ def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, fold
     for number, path in enumerate([folder, *folder.rglob("*")]):
         os.utime(path, ns=(0, 10**18 + number * 700_000_001), follow_symlinks=False)
     store = BundleStore(tmp_path / "store")
-    digest = filled(store, folder)
+    digest = upload_folder(store, folder)
     store.commit_bundle(digest)
     data = b"".join(stream_bundle_archive(store, digest, "/copy", ContainerView((0, 0), lambda path: None)))
     subprocess.run(["tar", "x", "-C", tmp_path], input=data, check=True)
@@ -199,10 +199,10 @@ def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, fold
 
 def test_changed_mtime_does_not_refetch_content_of_an_existing_tree(tmp_path: Path, folder: Path) -> None:
     there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
-    source = Played(there)
+    source = FakeStoreNode(there)
     for time in (1, 2):
         os.utime(folder / "sub" / "large", (time, time))
-        digest = filled(there, folder)
+        digest = upload_folder(there, folder)
         source.asked.clear()
         tree = fetch_bundle_and_run(here, digest, source, partial(ensure_bundle_tree, here, digest))
         here.drop_chunks(digest)
@@ -212,7 +212,7 @@ def test_changed_mtime_does_not_refetch_content_of_an_existing_tree(tmp_path: Pa
 
 def test_unused_bundles_are_deleted_after_a_while(tmp_path: Path, folder: Path) -> None:
     store = BundleStore(tmp_path / "store")
-    used, unused = filled(store, folder / "sub"), filled(store, folder)
+    used, unused = upload_folder(store, folder / "sub"), upload_folder(store, folder)
     store.commit_bundle(used)
     store.commit_bundle(unused)
     store.add(b"of an interrupted upload")

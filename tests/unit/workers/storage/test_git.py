@@ -11,7 +11,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.repository import Repository, is_repository_address
-from tests.support.git_server import git, serving
+from tests.support.git_server import run_git, serve_repositories
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
@@ -27,12 +27,12 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     top = tmp_path_factory.mktemp("git")
     folder = top / "train"
     folder.mkdir()
-    git(folder, "init", "-q", "-b", "main")
+    run_git(folder, "init", "-q", "-b", "main")
     (folder / "old.txt").write_text("old")
-    git(folder, "add", ".")
-    git(folder, "commit", "-qm", "Begin")
-    git(folder, "tag", "-a", "v1", "-m", "The first")
-    git(folder, "rm", "-q", "old.txt")
+    run_git(folder, "add", ".")
+    run_git(folder, "commit", "-qm", "Begin")
+    run_git(folder, "tag", "-a", "v1", "-m", "The first")
+    run_git(folder, "rm", "-q", "old.txt")
     (folder / "src").mkdir()
     (folder / "src" / "run.sh").write_text("echo hello")
     (folder / "src" / "run.sh").chmod(0o755)
@@ -42,10 +42,10 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     (folder / "outside").symlink_to("/etc/passwd")
     (folder / "src" / "rules").write_text("*.txt\n")
     (folder / "src" / ".dockerignore").symlink_to("rules")
-    git(folder, "add", ".")
-    git(folder, "update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},module")
-    git(folder, "commit", "-qm", "Go on")
-    with serving(top) as url:
+    run_git(folder, "add", ".")
+    run_git(folder, "update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},module")
+    run_git(folder, "commit", "-qm", "Go on")
+    with serve_repositories(top) as url:
         yield f"{url}/train/.git"
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from deployments.spec.formats.archives import END, InvalidArchiveError, sanitize_archive
 from dmsweb.client.files.results import FROM_WORKLOAD
-from tests.support.archives import archive_of
+from tests.support.archives import make_archive
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import unpack_into_tree
 
@@ -40,7 +40,7 @@ def hostile(chance: random.Random) -> bytes:
         return "/".join(steps) or "a"
 
     ends = ("/", "=text", "=text", ">{}", ">../{}", "+{}", ":c", ":p")
-    data = bytearray(archive_of(*(path() + chance.choice(ends).format(path()) for _ in range(6))).read())
+    data = bytearray(make_archive(*(path() + chance.choice(ends).format(path()) for _ in range(6))).read())
     if chance.random() < 0.3:  # a damaged header with a valid checksum
         data[chance.randrange(100, 345)] = chance.choice(b"\0\x80\xff7-xLS")
         data[148:156] = b"%06o\0 " % (sum(data[:148]) + 256 + sum(data[156:512]))
@@ -83,7 +83,7 @@ def test_sanitized_archive_has_no_harmful_entries_according_to_tar() -> None:
 
 def test_hard_link_may_only_point_to_a_file_of_the_same_archive(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("mine")
-    left_out = unpack(tmp_path, archive_of("a=1", "b+a", "theirs+.env", "d/e/up>../../a", "up+d/e/up"))
+    left_out = unpack(tmp_path, make_archive("a=1", "b+a", "theirs+.env", "d/e/up>../../a", "up+d/e/up"))
     assert left_out == [
         "theirs is another name of .env, which has not come",
         "up leads out of the folder, to '../../a'",
@@ -92,13 +92,13 @@ def test_hard_link_may_only_point_to_a_file_of_the_same_archive(tmp_path: Path) 
 
 
 def test_a_copy_adds_only_the_name_that_was_asked_for(tmp_path: Path) -> None:
-    left_out = unpack(tmp_path, archive_of("out/", "./.bashrc", ".ssh/keys", "out/env>../.env"), only="out")
+    left_out = unpack(tmp_path, make_archive("out/", "./.bashrc", ".ssh/keys", "out/env>../.env"), only="out")
     assert [path.name for path in tmp_path.iterdir()] == ["out"] and len(left_out) == 1
 
 
 def test_the_size_and_the_number_of_files_are_bounded(tmp_path: Path) -> None:
     with pytest.raises(FileOperationError, match="may have 3 files and folders"):
-        unpack(tmp_path, archive_of("a/b/c/d/e/f"), entries_max=3)
+        unpack(tmp_path, make_archive("a/b/c/d/e/f"), entries_max=3)
     huge = tarfile.TarInfo("huge")
     huge.size = 1 << 60
     with pytest.raises(FileOperationError, match="huge does not fit"):

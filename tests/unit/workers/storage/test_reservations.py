@@ -54,12 +54,15 @@ class Machine:
         return UploadTarget(self.node, volume_id=row.pk)
 
     def add_service(self, volume: UploadTarget | None, **disk: str) -> Allocation:
-        spec = world.allocation(
+        spec = world.make_allocation(
             "service", volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d"}]
         )
         spec["resources"]["disk"] = disk
-        deployment = world.submit(
-            self.node, self.owner, world.ensemble({"app": spec}), name=f"app-{Allocation.objects.count()}"
+        deployment = world.submit_ensemble(
+            self.node,
+            self.owner,
+            world.make_ensemble({"app": spec}),
+            name=f"app-{Allocation.objects.count()}",
         )
         deployment_advance(deployment.pk)
         deployment.allocations.update(status=Allocation.Status.RUNNING)

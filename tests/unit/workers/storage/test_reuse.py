@@ -14,7 +14,7 @@ import pytest
 from django.conf import settings
 
 from node.volume.person_keys import append_person_key, build_keeper_id
-from tests.unit.workers.storage.test_file_store import Played, filled
+from tests.unit.workers.storage.test_file_store import FakeStoreNode, upload_folder
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.inputs import fetch_bundle_and_run
 from workers.storage.files.store import BundleStore
@@ -49,7 +49,7 @@ def get_volume(site, person):
 def count_travelling_chunks(site, tmp_path):
     """Fetch a dataset for alice, and return how many chunks of its content had to travel."""
     origin, copies = BundleStore(tmp_path / "origin"), DatasetStore.for_copies(site)
-    digest, source = filled(origin, write_folder(tmp_path / "new")), Played(origin)
+    digest, source = upload_folder(origin, write_folder(tmp_path / "new")), FakeStoreNode(origin)
     allocation = SimpleNamespace(
         storage_owner_key=build_keeper_id(site, ALICE),
         owner=SimpleNamespace(did=site),
@@ -71,13 +71,13 @@ def test_only_chunks_of_the_same_owner_are_reused(site, tmp_path, place, holder,
         write_folder(get_volume(site, holder))
     elif "upload" in place:
         store = BundleStore.for_owner(settings.DMS_HOME.root, owner_key)
-        digest = store.commit_bundle(filled(store, earlier)).digest
+        digest = store.commit_bundle(upload_folder(store, earlier)).digest
         if place == "mounted upload":
             ensure_bundle_tree(store, digest)
             store.drop_chunks(digest)
     else:
         store = DatasetStore.for_copies(site)
-        store.ensure_tree(digest := store.commit_bundle(filled(store, earlier)).digest)
+        store.ensure_tree(digest := store.commit_bundle(upload_folder(store, earlier)).digest)
         store.record_mount(digest, owner_key)
     assert count_travelling_chunks(site, tmp_path) == travelling
 
@@ -97,7 +97,9 @@ def test_link_in_a_volume_is_not_followed(site, tmp_path, path):
 
 def test_all_chunks_of_a_dataset_are_read_with_one_connection(tmp_path):
     store = DatasetStore(tmp_path / "store")
-    store.ensure_tree(digest := store.commit_bundle(filled(store, write_folder(tmp_path / "files"))).digest)
+    store.ensure_tree(
+        digest := store.commit_bundle(upload_folder(store, write_folder(tmp_path / "files"))).digest
+    )
     with patch("sqlite3.connect", wraps=sqlite3.connect) as connect:
         store.verify(digest)
     assert connect.call_count == 1

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from workers.storage.browse.sftp import SftpServer
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FOLDER, Tree
@@ -41,7 +41,7 @@ NUMBERS = st.sampled_from([0, 1, 4, 0x1B, 2**32 - 1]).map(lambda number: struct.
 BODIES = st.lists(STRINGS | NUMBERS | st.binary(max_size=6), max_size=5).map(b"".join)
 
 
-@settings(max_examples=examples(1_000), deadline=None)
+@settings(max_examples=count_examples(1_000), deadline=None)
 @given(st.lists(st.tuples(st.integers(2, 21) | st.just(200), BODIES), max_size=8))
 def test_each_request_gets_one_answer_and_stays_in_the_root(requests):
     with tempfile.TemporaryDirectory() as name:

@@ -30,8 +30,8 @@ from node.storage.selectors import is_storage_in_use, list_stored_files, load_st
 from node.storage.services import configure_site_storage
 from node.wake import suppress_wakeups
 from node.workers.stopping import Interrupted
-from tests.support.backups import S3_KEYS, s3_bucket
-from tests.support.rows import deployment_row, instance_row
+from tests.support.backups import S3_KEYS, serve_s3_bucket
+from tests.support.rows import create_deployment_row, create_instance_row
 from workers.remote.results import AllocationResults
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.results import find_results_archive
@@ -70,7 +70,7 @@ def share(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with s3_bucket(tmp_path_factory.mktemp("s3")) as address:
+    with serve_s3_bucket(tmp_path_factory.mktemp("s3")) as address:
         yield address
 
 
@@ -116,10 +116,10 @@ def objects_in(share: Path) -> list[str]:
 def ended_task(results: bytes = b"results") -> Allocation:
     owner = Identity.objects.create(did=OWNER, name="owner")
     node = Node.objects.create(identity=Identity.objects.create(did="did:key:node", name="node"), name="here")
-    deployment = deployment_row(
+    deployment = create_deployment_row(
         "d" * 64, owner=owner, orchestrator=node, status="Completed", deadline_at=timezone.now()
     )
-    row = instance_row(deployment, node, status=Allocation.Status.COMPLETED, attempt=1)
+    row = create_instance_row(deployment, node, status=Allocation.Status.COMPLETED, attempt=1)
     store_log_pieces(row, 1, [[(time.time_ns(), 1, b"hello\n")]])
     (get_attempt_folder(row, 1) / RESULTS).write_bytes(results)
     return row

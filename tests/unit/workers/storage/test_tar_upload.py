@@ -16,7 +16,7 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from tests.support.examples import search_seed
+from tests.support.examples import get_search_seed
 from tests.support.require import require
 from workers.storage.files import tar_upload
 from workers.storage.files.store import BundleStore
@@ -123,7 +123,7 @@ def test_limits_end_the_upload_before_its_body_ends(
 
 
 def test_damaged_archives_are_refused_or_whole(store: BundleStore) -> None:
-    generator = random.Random(search_seed())
+    generator = random.Random(get_search_seed())
     files = {"ü" * 60: generator.randbytes(700), "b": b"text"}
     plain = pack_files(*files.items())
     compressed = gzip.compress(plain)

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.trees import MIB, described, filled
+from tests.support.trees import MIB, describe_folder, fill_folder
 from workers.storage.browse.local_process import FileProcess, build_program_source
 from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.endpoint import TransferEndpoint
@@ -70,7 +70,7 @@ class Pair:
         return tally
 
     def equal(self) -> bool:
-        assert described(self.target) == described(self.source)
+        assert describe_folder(self.target) == describe_folder(self.source)
         return self.compared == (True, True)
 
 
@@ -86,7 +86,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 
 
 def test_a_copy_keeps_owners_modes_times_links_odd_names_and_holes(pair: Pair) -> None:
-    filled(pair.source)
+    fill_folder(pair.source)
     tally = pair.run()
     assert pair.equal()
     assert (pair.target / "sparse").stat().st_blocks * 512 < MIB
@@ -135,7 +135,7 @@ def test_a_pass_that_was_killed_does_not_send_again_what_has_arrived(pair: Pair)
 
 
 def test_pass_without_its_cache_rehashes_but_sends_nothing(pair: Pair) -> None:
-    filled(pair.source)
+    fill_folder(pair.source)
     pair.run()
     (pair.folder / "known").write_bytes(b"half a key")
     assert pair.run().sent_bytes == 0
@@ -226,15 +226,15 @@ def test_trees_end_equal_after_any_changes_before_and_during_a_pass(pair: Pair, 
 
 def test_copy_is_seeded_from_the_replaced_files_without_changing_them(pair: Pair) -> None:
     base = pair.folder / "base"
-    filled(base)
-    filled(pair.source)
-    before = described(base)
+    fill_folder(base)
+    fill_folder(pair.source)
+    before = describe_folder(base)
     (pair.source / "-rf").write_bytes(b"changed")
     pair.told["base"] = str(base)
     with pair.end("receive") as target:
         target.call(type(None), "clone")
     assert pair.run().sent_bytes == 7
-    assert pair.equal() and described(base) == before
+    assert pair.equal() and describe_folder(base) == before
 
 
 def test_copy_stops_at_its_quota_even_across_several_connections(pair: Pair) -> None:
@@ -287,7 +287,7 @@ def test_sync_leaves_no_zeroed_files_for_vanished_sources_and_copies_them_on_ret
     assert {one.name: one.read_bytes()[:20] for one in (pair.target / "in").iterdir()} == {"old": b"before"}
     (pair.folder / "away").rename(here)
     synced(pair)
-    assert described(pair.target / "in") == described(here)
+    assert describe_folder(pair.target / "in") == describe_folder(here)
 
 
 def test_sync_resends_a_file_that_changed_with_the_same_mtime(pair: Pair) -> None:
@@ -355,10 +355,10 @@ def test_receiver_refuses_escaping_or_invalid_entries(pair: Pair, step: tuple[An
     (pair.target / "door").symlink_to(outside)
     (pair.target / "window").symlink_to(outside / "secret")
     (pair.target / "own").touch()
-    before = described(outside)
+    before = describe_folder(outside)
     with pair.end("receive") as target, pytest.raises(FileOperationError, match="on receive: "):
         target.call(list[str], "change", [step], True, body=b"x")
-    assert described(outside) == before
+    assert describe_folder(outside) == before
     assert sorted(one.name for one in pair.target.iterdir()) == ["door", "own", "window"]
 
 

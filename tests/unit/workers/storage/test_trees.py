@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.packed import packed
+from tests.support.packed import store_bundle
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 
 
 def test_concurrent_starts_unpack_a_bundle_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    digest, read = packed(store := BundleStore(tmp_path), "text"), []
+    digest, read = store_bundle(store := BundleStore(tmp_path), "text"), []
 
     def slowly(entry: object) -> list[bytes]:
         read.append(entry)

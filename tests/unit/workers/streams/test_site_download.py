@@ -34,10 +34,10 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import record_peer_failure, upsert_peer
 from node.selectors import get_own_site_name
-from tests.support.rows import spec_document
+from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from tests.unit.workers.remote.test_of_other_sites import here, row, there
-from tests.unit.workers.storage.test_file_store import filled
+from tests.unit.workers.storage.test_file_store import upload_folder
 from workers.remote.results import SiteResultsSource
 from workers.storage.files import fetcher
 from workers.storage.files.inputs import fetch_bundle_and_run
@@ -57,9 +57,9 @@ def link(here, there, row, tmp_path):
     """An allocation at the other site mounts an upload of ten chunks."""
     (tmp_path / "file").write_bytes(CONTENT)
     origin = get_upload_store(row.owner)
-    digest = origin.commit_bundle(filled(origin, tmp_path / "file")).digest
+    digest = origin.commit_bundle(upload_folder(origin, tmp_path / "file")).digest
     execution = {"type": "docker", "params": {"files": [{"path": "/in", "bundle": digest}]}}
-    Allocation.objects.update(spec=spec_document(execution=execution))
+    Allocation.objects.update(spec=make_spec_document(execution=execution))
     Job.objects.create(deployment=row.deployment, site=there.did, epoch=3)
     grant_ensemble_access(there.did, row.deployment_id)
     row.deployment.site = there.did
@@ -148,7 +148,7 @@ def test_lender_that_cannot_reach_the_borrower_reports_it_and_then_continues(lin
 
 def test_awaited_results_name_the_site_that_cannot_be_reached(link, there, row):
     Allocation.objects.update(
-        status="completed", spec=spec_document(results=["out"]), ended_at=timezone.now()
+        status="completed", spec=make_spec_document(results=["out"]), ended_at=timezone.now()
     )
     record_peer_failure(Peer.objects.get(), PlainText("no route"))
     with pytest.raises(Refusal, match="are on there, which this site cannot reach") as refused:
@@ -198,7 +198,7 @@ def test_owner_storage_limit_applies_to_streamed_downloads(link, monkeypatch):
 @pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 1)), ("0.4.0", (0, 11))])
 def test_results_resume_at_an_offset_of_the_same_version(link, there, row, release, requests):
     Peer.objects.update(version=release)
-    Allocation.objects.update(status="completed", spec=spec_document(results=["out"]))
+    Allocation.objects.update(status="completed", spec=make_spec_document(results=["out"]))
     archive = get_attempt_folder(row, 1) / RESULTS
     archive.parent.mkdir(parents=True)
     archive.write_bytes(CONTENT)
@@ -228,7 +228,7 @@ def test_uploads_and_results_of_guests_wait_for_the_rate_limit(link, there, row,
     assert fetch_file(link) == CONTENT
     assert sum(charged) == pytest.approx(len(CONTENT), rel=0.01)
 
-    Allocation.objects.update(status="completed", spec=spec_document(results=["out"]))
+    Allocation.objects.update(status="completed", spec=make_spec_document(results=["out"]))
     (archive := get_attempt_folder(row, 1) / RESULTS).parent.mkdir(parents=True)
     archive.write_bytes(CONTENT)
     source = SiteResultsSource(row, there.did)

@@ -21,8 +21,8 @@ from node.peers.services.peers import upsert_peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import House, house
-from tests.unit.node.other_site import Other, reachable
+from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.unit.node.other_site import FakeSite, make_reachable
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -30,9 +30,9 @@ ID = "ab" * 32
 
 
 @pytest.fixture
-def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
+def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    with house() as made:
+    with create_local_site() as made:
         Node.objects.update(executors={"process": {"available": True}})
         Onboarding.objects.create(
             node=made.node, cpu_centicores=200, ram_bytes=8 * world.GIB, disk_bytes=50 * world.GIB
@@ -41,12 +41,12 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
 
 
 @pytest.fixture
-def orchestrator(here: House) -> Iterator[Other]:
+def orchestrator(here: LocalSite) -> Iterator[FakeSite]:
     """A site that has had this one commit an ensemble of one allocation."""
-    with reachable(Other(answer=lambda envelope: {"Wanted": True})) as other:
+    with make_reachable(FakeSite(answer=lambda envelope: {"Wanted": True})) as other:
         upsert_peer(other.record(), Peer.Via.JOINED)
         owner = ensure_peer_identity(other.did)
-        tree = world.ensemble({"one": world.allocation("service")})
+        tree = world.make_ensemble({"one": world.make_allocation("service")})
         ensemble, _ = parse_or_refuse(tree)
         respond_to_bid_request(
             owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now()
@@ -55,7 +55,7 @@ def orchestrator(here: House) -> Iterator[Other]:
         yield other
 
 
-def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: Other) -> None:
+def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: FakeSite) -> None:
     path = f"{build_ensemble_path(ID)}/allocation/logs"
     for _ in range(2):
         Token.objects.update(expires_at=timezone.now())
@@ -66,7 +66,9 @@ def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: Other) -> N
 
 
 @pytest.mark.parametrize("odd", ["x", {}, {"Wanted": True, "LeaseSeconds": "long"}])
-def test_malformed_reply_confirms_the_job_without_changing_its_lease(orchestrator: Other, odd: Any) -> None:
+def test_malformed_reply_confirms_the_job_without_changing_its_lease(
+    orchestrator: FakeSite, odd: Any
+) -> None:
     orchestrator.answer = lambda envelope: odd
     before = timezone.now()
     Job.objects.update(next_at=before, lease_s=20)

@@ -11,7 +11,7 @@ from node.machine.rules.resources import Resources
 from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, Reservation, SeenNonce, UsageSample
 from node.outside import OUTSIDE
-from tests.unit.node.machines import GIB, StillProbe, make_node
+from tests.unit.node.machines import GIB, FixedProbe, make_node
 from workers.runtime.schedule import BEAT_SCHEDULE
 from workers.runtime.task_locks import run_exclusively
 from workers.tasks import monitor
@@ -19,7 +19,7 @@ from workers.tasks import monitor
 
 @pytest.fixture(autouse=True)
 def probe(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
 
 
 def test_every_entry_of_the_schedule_is_a_task_on_a_queue() -> None:

@@ -10,7 +10,7 @@ from deployments.models import Part
 from node.models import Node, UsageSample
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.node.machines import FACTS, StillProbe, make_node
+from tests.unit.node.machines import FACTS, FixedProbe, make_node
 from workers.runner import reconciliation
 from workers.runtime import lifecycle
 from workers.tasks import execute
@@ -35,7 +35,9 @@ def test_executions_are_reconciled_even_if_other_startup_steps_fail(monkeypatch:
 @pytest.mark.django_db
 def test_leases_of_the_previous_worker_are_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
     node = world.make_node()
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
     Part.objects.create(deployment=deployment, site="did:key:zOther", epoch=1, lease_until=timezone.now())
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     lifecycle.prepare_node_takeover(node)
@@ -47,7 +49,7 @@ def test_a_new_node_is_measured_before_its_worker_is_ready(monkeypatch: pytest.M
     node = make_node(onboard=False)
     Node.objects.update(hardware={})
     node.refresh_from_db()
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     lifecycle.prepare_node_takeover(node)
     assert Node.objects.get().hardware == FACTS.document()

@@ -20,7 +20,7 @@ from tests.unit.deployments import world
 NUMBERS = count(1)
 
 
-def site(name: str, **values: Any) -> Identity:
+def create_known_site(name: str, **values: Any) -> Identity:
     """Return the identity of a known site."""
     made = world.make_owner(name)
     made.kind = Identity.Kind.PEER
@@ -29,18 +29,18 @@ def site(name: str, **values: Any) -> Identity:
     return made
 
 
-def container(*ports: dict[str, Any], **root: Any) -> dict[str, Any]:
+def make_container_ensemble(*ports: dict[str, Any], **root: Any) -> dict[str, Any]:
     """Return an ensemble of one container with these public ports."""
     execution = {"type": "docker", "image": "x:1"}
-    tree = world.ensemble(
-        {"web": world.allocation("service", executor="docker", execution=execution)}, **root
+    tree = world.make_ensemble(
+        {"web": world.make_allocation("service", executor="docker", execution=execution)}, **root
     )
     if ports:
         tree["nodes"]["here"]["ports"] = [{"allocation": "web", **port} for port in ports]
     return tree
 
 
-def bid(guest: Identity, tree: dict[str, Any]) -> Bid:
+def request_bid(guest: Identity, tree: dict[str, Any]) -> Bid:
     """Return this site's answer to a bid request."""
     ensemble, _ = world.parse_or_refuse(tree)
     respond_to_bid_request(
@@ -49,7 +49,7 @@ def bid(guest: Identity, tree: dict[str, Any]) -> Bid:
     return Bid.objects.latest("pk")
 
 
-def commit(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
+def commit_bid(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
     """Commit what was bid for, and start it with the variables that the guest's site tells."""
     key, document = offer.request.ensemble_id, serialize_ensemble(world.parse_or_refuse(tree)[0])
     asked = CommitRequest(
@@ -62,6 +62,6 @@ def commit(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str
     return Deployment.objects.get(pk=key)
 
 
-def job(guest: Identity, tree: dict[str, Any], **environment: str) -> Deployment:
+def get_job(guest: Identity, tree: dict[str, Any], **environment: str) -> Deployment:
     """Return the job of a guest's ensemble."""
-    return commit(guest, tree, bid(guest, tree), **environment)
+    return commit_bid(guest, tree, request_bid(guest, tree), **environment)

@@ -17,13 +17,18 @@ from node.models import NodeEvent
 from tests.support import plain_executor
 from tests.support.executor_package import use_executor_package
 from tests.unit.deployments import world
-from tests.unit.deployments.access.firewall.guests import bid, commit, container, site
+from tests.unit.deployments.access.firewall.guests import (
+    commit_bid,
+    create_known_site,
+    make_container_ensemble,
+    request_bid,
+)
 
 BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
 
 def declined(guest, tree):
-    return [reason["check"] for reason in bid(guest, tree).reasons]
+    return [reason["check"] for reason in request_bid(guest, tree).reasons]
 
 
 def declined_to_own(node, tree):
@@ -34,61 +39,63 @@ def declined_to_own(node, tree):
 
 
 def test_node_bids_before_its_first_firewall_check_and_after_a_passed_one(node):
-    guest = site("lab")
-    assert declined(guest, container()) == []
+    guest = create_known_site("lab")
+    assert declined(guest, make_container_ensemble()) == []
     record_firewall_verification(node, FirewallVerification(True))
-    assert declined(guest, container(egress="none")) == []
+    assert declined(guest, make_container_ensemble(egress="none")) == []
 
 
 def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node):
-    guest, owner = site("lab"), world.make_owner()
+    guest, owner = create_known_site("lab"), world.make_owner()
     record_firewall_verification(node, BROKEN)
-    assert declined(guest, container()) == ["firewall"]
-    assert "nft" not in str(bid(guest, container()).reasons)
+    assert declined(guest, make_container_ensemble()) == ["firewall"]
+    assert "nft" not in str(request_bid(guest, make_container_ensemble()).reasons)
     set_firewall_waiver(node, accepted=True, by=owner)
-    assert declined(guest, container()) == []
+    assert declined(guest, make_container_ensemble()) == []
     set_firewall_waiver(node, accepted=False, by=owner)
-    assert declined(guest, container()) == ["firewall"]
+    assert declined(guest, make_container_ensemble()) == ["firewall"]
 
 
 def test_work_that_needs_no_firewall_is_accepted_despite_a_failed_check(node):
-    guest = site("lab")
+    guest = create_known_site("lab")
     record_firewall_verification(node, BROKEN)
-    assert declined(guest, world.ensemble({"one": world.allocation()})) == []
-    assert declined_to_own(node, container()) == []
+    assert declined(guest, world.make_ensemble({"one": world.make_allocation()})) == []
+    assert declined_to_own(node, make_container_ensemble()) == []
     update_firewall_rule(node, "lab", reach="everything", by=guest)
-    assert declined(guest, container()) == []
+    assert declined(guest, make_container_ensemble()) == []
     update_firewall_rule(node, "own", reach="internet", by=guest)
-    assert declined_to_own(node, container()) == ["firewall"]
+    assert declined_to_own(node, make_container_ensemble()) == ["firewall"]
 
 
 def test_firewall_check_failing_between_bid_and_commit_refuses_the_commit(node):
-    guest = site("lab")
-    offer = bid(guest, container())
+    guest = create_known_site("lab")
+    offer = request_bid(guest, make_container_ensemble())
     record_firewall_verification(node, BROKEN)
     with pytest.raises(Refusal, match="firewall of this node does not hold"):
-        commit(guest, container(), offer)
+        commit_bid(guest, make_container_ensemble(), offer)
 
 
 def test_node_owner_cannot_waive_egress_none_of_an_ensemble(node, settings):
-    guest = site("lab")
+    guest = create_known_site("lab")
     record_firewall_verification(node, BROKEN)
     set_firewall_waiver(node, accepted=True, by=guest)
-    assert declined(guest, container(egress="none")) == ["firewall"]
+    assert declined(guest, make_container_ensemble(egress="none")) == ["firewall"]
     settings.FIREWALL = False
     record_firewall_verification(node, BROKEN)
-    assert declined_to_own(node, container(egress="none")) == ["firewall"]
+    assert declined_to_own(node, make_container_ensemble(egress="none")) == ["firewall"]
 
 
 def test_firewall_setting_comes_from_the_worker_of_the_node(node, settings):
     settings.FIREWALL = False
     record_firewall_verification(node, BROKEN)
     settings.FIREWALL = True
-    assert declined(site("lab"), container()) == []
+    assert declined(create_known_site("lab"), make_container_ensemble()) == []
 
 
 def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
-    request = RequestedEnsemble.from_ensemble(world.parse_or_refuse(container(egress="none"))[0])
+    request = RequestedEnsemble.from_ensemble(
+        world.parse_or_refuse(make_container_ensemble(egress="none"))[0]
+    )
     assert request.nodes[0].document()["Allowances"] == ["egress"]
     assert LATER_FEATURES["egress"] == "0.3.0"
 
@@ -96,13 +103,13 @@ def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
 def test_update_to_egress_none_replaces_the_instances():
     before, after = (
         build_desired_allocations(world.parse_or_refuse(tree)[0])
-        for tree in (container(), container(egress="none"))
+        for tree in (make_container_ensemble(), make_container_ensemble(egress="none"))
     )
     assert before["web"].hash != after["web"].hash
 
 
 def test_egress_none_is_refused_with_host_networking():
-    tree = container(egress="none")
+    tree = make_container_ensemble(egress="none")
     tree["allocations"]["web"]["execution"]["network_mode"] = "host"
     with pytest.raises(Refusal, match="`egress: none` cannot hold"):
         world.parse_or_refuse(tree)
@@ -122,8 +129,8 @@ def test_timeline_records_each_change_of_the_firewall_check_once(node):
 def test_sandboxes_without_control_groups_are_declined_only_to_other_sites(node):
     node.executors["process"] = {"available": True, "unlimited": ["CPU", "memory"]}
     node.save(update_fields=["executors"])
-    ensemble = world.ensemble({"one": world.allocation()})
-    assert declined(site("lab"), ensemble) == ["executor"]
+    ensemble = world.make_ensemble({"one": world.make_allocation()})
+    assert declined(create_known_site("lab"), ensemble) == ["executor"]
     assert declined_to_own(node, ensemble) == []
 
 
@@ -131,7 +138,7 @@ def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(n
     def is_declined(owner, *, sealed=False):
         return bool(list_firewall_decline_reasons(node, owner, [("plain", "executor")], sealed=sealed))
 
-    guest, owner = site("lab"), world.make_owner()
+    guest, owner = create_known_site("lab"), world.make_owner()
     record_firewall_verification(node, FirewallVerification(True))
     source = Path(plain_executor.__file__).read_text()
     with use_executor_package(tmp_path, source, {"plain": "PlainExecutor"}):

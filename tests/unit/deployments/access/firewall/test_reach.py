@@ -19,7 +19,7 @@ from node.firewall.rules.openings import format_opening
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.access.firewall.guests import container, job, site
+from tests.unit.deployments.access.firewall.guests import create_known_site, get_job, make_container_ensemble
 from workers.executors.base import ExecutorError
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request, build_work_order
@@ -33,21 +33,24 @@ def reach(deployment, node):
 
 
 def own(node, tree):
-    deployment = world.submit(node, world.make_owner(), tree)
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment
 
 
 def test_guests_reach_only_the_internet_and_local_users_reach_everything(node):
-    theirs, ours = job(site("lab"), container()), own(node, container())
+    theirs, ours = (
+        get_job(create_known_site("lab"), make_container_ensemble()),
+        own(node, make_container_ensemble()),
+    )
     assert compute_node_egresses(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
     theirs.instances.update(status=Allocation.Status.FAILED)
     assert list(compute_node_egresses(node)) == [ours.pk]
 
 
 def test_address_allowed_for_one_site_stays_blocked_for_other_sites(node):
-    lab, school = site("lab"), site("school")
-    first, second = job(lab, container()), job(school, container())
+    lab, school = create_known_site("lab"), create_known_site("school")
+    first, second = get_job(lab, make_container_ensemble()), get_job(school, make_container_ensemble())
     update_firewall_rule(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
     update_firewall_rule(node, "lab", allow=["10.1.0.0/16"], by=lab)
     assert reach(first, node) == ["internet", "192.168.7.9:3128/tcp", "10.1.0.0/16"]
@@ -57,13 +60,13 @@ def test_address_allowed_for_one_site_stays_blocked_for_other_sites(node):
 
 
 def test_egress_none_also_blocks_addresses_allowed_by_the_owner(node):
-    deployment = own(node, container(egress="none"))
+    deployment = own(node, make_container_ensemble(egress="none"))
     update_firewall_rule(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
     assert reach(deployment, node) == ["nothing"]
 
 
 def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
-    deployment = job(site("lab"), container())
+    deployment = get_job(create_known_site("lab"), make_container_ensemble())
     set_firewall_waiver(node, accepted=True, by=deployment.owner)
     record_firewall_verification(node, FirewallVerification(False, "nft is missing"))
     assert reach(deployment, node) == ["everything"]
@@ -72,14 +75,17 @@ def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
 
 
 def test_worker_with_the_firewall_off_gets_no_egress_restrictions(node, settings):
-    job(site("lab"), container(egress="none"))
+    get_job(create_known_site("lab"), make_container_ensemble(egress="none"))
     settings.FIREWALL = False
     assert list(compute_node_egresses(node).values()) == [Egress()]
 
 
 def test_the_executor_gets_the_firewall_with_each_start(node, settings):
     record_firewall_verification(node, FirewallVerification(True))
-    guest, sealed = job(site("lab"), container()), own(node, container(egress="none"))
+    guest, sealed = (
+        get_job(create_known_site("lab"), make_container_ensemble()),
+        own(node, make_container_ensemble(egress="none")),
+    )
     assert build_work_order(guest.instances.get()).egress == Egress(Reach.INTERNET)
     assert build_work_order(sealed.instances.get()).egress == Egress(Reach.NOTHING)
     settings.FIREWALL = False
@@ -88,7 +94,7 @@ def test_the_executor_gets_the_firewall_with_each_start(node, settings):
 
 
 def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(node, django_user_model):
-    tree = container()
+    tree = make_container_ensemble()
     tree["allocations"]["web"]["execution"]["network_aliases"] = ["shop"]
     deployment = own(node, tree)
     user = deployment.owner.user = django_user_model.objects.create(username="owner-of-shop")
@@ -104,19 +110,21 @@ def test_work_that_joins_another_network_inherits_its_egress_rules(node):
     record_firewall_verification(node, FirewallVerification(True))
 
     def joining(other, **root):
-        tree = container(**root)
+        tree = make_container_ensemble(**root)
         tree["allocations"]["web"]["execution"]["deployment_network"] = other.pk
-        deployment = world.submit(node, other.owner, tree)
+        deployment = world.submit_ensemble(node, other.owner, tree)
         deployment_advance(deployment.pk)
         return deployment.instances.get()
 
-    assert build_work_order(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
+    assert build_work_order(joining(own(node, make_container_ensemble(egress="none")))).egress == Egress(
+        Reach.NOTHING
+    )
     with pytest.raises(ExecutorError, match="the network that it joins has a way out"):
-        build_work_order(joining(own(node, container()), egress="none"))
+        build_work_order(joining(own(node, make_container_ensemble()), egress="none"))
 
 
 def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
-    deployment = job(site("lab"), container({"public": 20080, "private": 80}))
+    deployment = get_job(create_known_site("lab"), make_container_ensemble({"public": 20080, "private": 80}))
     assert reach(deployment, node) == ["internet", "192.168.7.2:20080/tcp"]
     deployment.instances.update(status=Allocation.Status.FAILED)
     assert reach(deployment, node) == ["internet"]
@@ -126,7 +134,9 @@ def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
     ("bound", "opened"), [("192.168.7.2", ["192.168.7.2:20080/tcp"]), ("192.168.7.1", []), ("127.0.0.1", [])]
 )
 def test_published_port_address_opens_only_this_machine(node, bound, opened):
-    deployment = job(site("lab"), container({"public": f"{bound}:20080", "private": 80}))
+    deployment = get_job(
+        create_known_site("lab"), make_container_ensemble({"public": f"{bound}:20080", "private": 80})
+    )
     assert reach(deployment, node) == ["internet", *opened]
 
 
@@ -143,17 +153,19 @@ def test_published_port_address_opens_only_this_machine(node, bound, opened):
     ],
 )
 def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(node, host, port, opened):
-    lab = site("lab", answered_as="lab.example", answered_from="192.168.7.30")
+    lab = create_known_site("lab", answered_as="lab.example", answered_from="192.168.7.30")
     Peer.objects.update(addresses=["https://192.168.7.1"], used_address="https://192.168.7.1")
-    site("relayed", answered_as="192.168.7.2", answered_from="192.168.7.2")
-    site("blocked", answered_as="192.168.7.40", answered_from="192.168.7.40", blocked_at=timezone.now())
-    deployment = job(lab, container(), DMS_DB_HOST=host, DMS_DB_PORT_5432=str(port))
+    create_known_site("relayed", answered_as="192.168.7.2", answered_from="192.168.7.2")
+    create_known_site(
+        "blocked", answered_as="192.168.7.40", answered_from="192.168.7.40", blocked_at=timezone.now()
+    )
+    deployment = get_job(lab, make_container_ensemble(), DMS_DB_HOST=host, DMS_DB_PORT_5432=str(port))
     assert reach(deployment, node) == ["internet", *opened]
 
 
 def test_answer_from_the_routers_address_opens_nothing(node, tmp_path, monkeypatch):
-    lab = site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
-    deployment = job(lab, container(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
+    lab = create_known_site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
+    deployment = get_job(lab, make_container_ensemble(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
     monkeypatch.setattr(addresses, "ROUTES", tmp_path / "route")
     assert reach(deployment, node) == ["internet", "192.168.7.1:49152"]
     gateway = int.from_bytes(IPv4Address("192.168.7.1").packed, sys.byteorder)

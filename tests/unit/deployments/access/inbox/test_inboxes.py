@@ -22,7 +22,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import House, Sender, content, house
+from tests.unit.node.doorway import LocalSite, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ID = "ab" * 32
@@ -32,7 +32,7 @@ CHECK = {"type": "command", "exec": ["true"], "interval": 10_000_000_000}
 @pytest.fixture
 def here(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    with house() as made:
+    with create_local_site() as made:
         Node.objects.update(executors={"process": {"available": True}})
         Onboarding.objects.create(
             node=made.node, cpu_centicores=200, ram_bytes=8 * world.GIB, disk_bytes=50 * world.GIB
@@ -42,12 +42,12 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.fixture
-def orchestrator(here: House) -> Sender:
+def orchestrator(here: LocalSite) -> Sender:
     """A site whose ensemble runs here: one allocation, started."""
     sender = Sender()
     owner = Identity.objects.create(did=sender.did, kind=Identity.Kind.PEER, name="orchestrator")
-    tree = world.ensemble(
-        {"one": world.allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
     )
     ensemble, _ = parse_or_refuse(tree)
     respond_to_bid_request(owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now())
@@ -72,10 +72,10 @@ def handle() -> Handle:
 def said(sender: Sender, behavior: str, **payload: Any) -> Any:
     answer = receive(sender.message(handle(), behavior, payload).to_json())
     assert answer is not None
-    return content(answer)
+    return parse_reply(answer)
 
 
-def test_allocation_inbox_reports_health_and_resource_usage(here: House, orchestrator: Sender) -> None:
+def test_allocation_inbox_reports_health_and_resource_usage(here: LocalSite, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/actor/healthcheck") == {
         "OK": True,
         "Error": "",
@@ -91,7 +91,9 @@ def test_allocation_inbox_reports_health_and_resource_usage(here: House, orchest
     assert (sample["allocation"], sample["ram_used_bytes"]) == ("here.one", 7)
 
 
-def test_only_the_health_check_of_the_ensemble_can_be_registered(here: House, orchestrator: Sender) -> None:
+def test_only_the_health_check_of_the_ensemble_can_be_registered(
+    here: LocalSite, orchestrator: Sender
+) -> None:
     known = Allocation.objects.get().spec["healthcheck"]
     assert said(orchestrator, "/dms/actor/healthcheck/register", EnsembleID=ID, HealthCheck=known) == {
         "OK": True
@@ -101,7 +103,7 @@ def test_only_the_health_check_of_the_ensemble_can_be_registered(here: House, or
 
 
 def test_allocation_is_started_restarted_and_stopped_through_its_inbox(
-    here: House, orchestrator: Sender
+    here: LocalSite, orchestrator: Sender
 ) -> None:
     assert said(orchestrator, "/dms/allocation/start") == {"OK": True}
     row = Allocation.objects.get()
@@ -116,35 +118,37 @@ def test_allocation_is_started_restarted_and_stopped_through_its_inbox(
     assert (row.stopping, row.restart_why) == (True, "")
 
 
-def test_message_with_a_stale_epoch_is_refused(here: House, orchestrator: Sender) -> None:
+def test_message_with_a_stale_epoch_is_refused(here: LocalSite, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/allocation/restart", Epoch=0)["type"].endswith("stale_epoch")
     assert not Allocation.objects.get().stopping
 
 
-def test_unauthorized_sender_cannot_message_an_allocation(here: House, orchestrator: Sender) -> None:
+def test_unauthorized_sender_cannot_message_an_allocation(here: LocalSite, orchestrator: Sender) -> None:
     stranger = said(Sender(), "/dms/allocation/restart")
     assert stranger["type"].endswith("not_authorized")
     assert stranger["capability"] == f"/dms/ensemble/{ID}/allocation/restart"
     assert not Allocation.objects.get().stopping
 
 
-def test_unknown_behavior_refusal_lists_the_supported_ones(here: House, orchestrator: Sender) -> None:
+def test_unknown_behavior_refusal_lists_the_supported_ones(here: LocalSite, orchestrator: Sender) -> None:
     unknown = said(orchestrator, "/dms/node/drain")
     assert unknown["type"].endswith("unknown_behavior")
     assert "/dms/allocation/restart" in unknown["hint"]
 
 
 @pytest.fixture
-def own(here: House) -> Deployment:
+def own(here: LocalSite) -> Deployment:
     """A running deployment of the site's own: one allocation."""
-    deployment = world.submit(here.node, here.person, world.ensemble({"one": world.allocation("service")}))
+    deployment = world.submit_ensemble(
+        here.node, here.person, world.make_ensemble({"one": world.make_allocation("service")})
+    )
     deployment_advance(deployment.pk)
     world.started(Allocation.objects.get())
     deployment_advance(deployment.pk)
     return deployment
 
 
-def test_root_can_message_allocations_of_local_deployments(here: House, own: Deployment) -> None:
+def test_root_can_message_allocations_of_local_deployments(here: LocalSite, own: Deployment) -> None:
     root = Sender().trusted()
     assert said(root, "/dms/actor/healthcheck") == {"OK": True, "Error": "", "Status": "running"} | {
         "Health": "",
@@ -158,21 +162,21 @@ def test_root_can_message_allocations_of_local_deployments(here: House, own: Dep
     assert said(root, "/dms/allocation/restart")["OK"]
     assert Allocation.objects.get().stopping
     assert said(root, "/dms/allocation/shutdown")["OK"]
-    world.ended(Allocation.objects.get(), "stopped")
+    world.report_ended(Allocation.objects.get(), "stopped")
     assert said(root, "/dms/allocation/start") == {"OK": True}
     assert Allocation.objects.get().status == "pending"
     refused = said(Sender(), "/dms/allocation/stats")
     assert refused["capability"] == "/dms/node/allocation/inbox/stats"
 
 
-def test_an_ensemble_has_an_inbox_at_its_orchestrator(here: House, own: Deployment) -> None:
+def test_an_ensemble_has_an_inbox_at_its_orchestrator(here: LocalSite, own: Deployment) -> None:
     orchestrator = Handle.parse(build_deployment_manifest(own)["orchestrator"])
     assert (orchestrator.inbox, orchestrator.host) == (own.pk, here.node.peer_id)
 
     def told(behavior: str) -> Any:
         answer = receive(Sender().trusted().message(orchestrator, behavior, {}).to_json())
         assert answer is not None
-        return content(answer)
+        return parse_reply(answer)
 
     assert told("/dms/node/deployment/status")["Status"] == "Running"
     assert "/dms/node/deployment/status" in told("/dms/node/drain")["hint"]

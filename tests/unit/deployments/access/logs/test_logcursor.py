@@ -21,7 +21,7 @@ from deployments.access.logs.cursor import (
     unpack_log_pieces,
 )
 from deployments.access.logs.text import LogPiece
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from workers.executors.process import shim
 
 BEGIN_NS = 1_700_000_000 * SECOND_NS
@@ -47,7 +47,7 @@ def again(log: list[LogPiece], cursor: Cursor) -> list[LogPiece]:
     return UnreadFilter(cursor).drop_seen(piece for piece in log if piece[0] >= since_ns)
 
 
-@settings(deadline=None, max_examples=examples(300))
+@settings(deadline=None, max_examples=count_examples(300))
 @given(LINES, st.lists(st.integers(1, 6), min_size=1, max_size=40))
 def test_log_read_in_parts_equals_the_whole_log(
     drawn: list[tuple[int, int, bytes]], sizes: list[int]
@@ -75,7 +75,7 @@ def bucketed(log: list[LogPiece]) -> list[LogPiece]:
     return found
 
 
-@settings(deadline=None, max_examples=examples(200))
+@settings(deadline=None, max_examples=count_examples(200))
 @given(LINES, st.integers(0, 45), st.integers(0, 40), st.integers(1, 5))
 def test_tail_of_a_live_log_continues_in_the_stored_log(
     drawn: list[tuple[int, int, bytes]], tail: int, later: int, size: int

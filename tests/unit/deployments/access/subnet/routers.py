@@ -15,22 +15,22 @@ from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router
 from node.models import Node
-from tests.unit.deployments.updating import service, worked
+from tests.unit.deployments.updating import make_service, run_worker_step
 
 
-def key_of(member: str) -> str:
+def derive_key(member: str) -> str:
     return base64.b64encode(hashlib.sha256(member.encode()).digest()).decode()
 
 
-def endpoint_of(member: str, port: int = 40_000) -> Endpoint:
+def derive_endpoint(member: str, port: int = 40_000) -> Endpoint:
     return Endpoint(
         host=IPv4Address(bytes([192, 168, *hashlib.sha256(member.encode()).digest()[:2]])), port=port
     )
 
 
-def spread(places: Mapping[str, str], version: int = 1, **root: Any) -> dict[str, Any]:
+def make_spread_ensemble(places: Mapping[str, str], version: int = 1, **root: Any) -> dict[str, Any]:
     """Return an ensemble with one service for each name, pinned to the peer id beside it."""
-    made = {name: service(version) for name in places}
+    made = {name: make_service(version) for name in places}
     return {
         "allocations": {name: {k: v for k, v in one.items() if k != "ports"} for name, one in made.items()},
         "nodes": {f"at-{name}": {"allocations": [name], "peer": peer} for name, peer in places.items()},
@@ -38,7 +38,7 @@ def spread(places: Mapping[str, str], version: int = 1, **root: Any) -> dict[str
 
 
 @dataclass
-class Machines:
+class FakeRouters:
     """The machines of a network. `cut` has the pairs without a direct way, and `routes` what a machine cannot have."""
 
     cut: set[frozenset[str]] = field(default_factory=set)
@@ -67,8 +67,8 @@ class Machines:
                     Holding(segment=plan.segments[0], addresses=tuple(one.address for one in named)),
                 ),
                 "names": named,
-                "public_key": key_of(member),
-                "endpoints": (endpoint_of(member),),
+                "public_key": derive_key(member),
+                "endpoints": (derive_endpoint(member),),
                 "links": tuple(self._link(plan, member, other) for other in others),
             }
             report = report.model_copy(update=more)
@@ -77,7 +77,7 @@ class Machines:
     def _link(self, plan: NetworkPlan, member: str, other: str) -> Link:
         pair = frozenset((member, other))
         if pair not in self.cut:
-            return Link(to=other, way=Way.DIRECT, seen_at=endpoint_of(other, 50_000))
+            return Link(to=other, way=Way.DIRECT, seen_at=derive_endpoint(other, 50_000))
         relayed = any({one.left, one.right} == pair for one in plan.relays)
         return Link(to=other, way=Way.RELAYED if relayed else Way.NONE)
 
@@ -97,11 +97,11 @@ class Machines:
         """Let the engine, the routers and the workers take turns until nothing is left to do."""
         for _ in range(100):
             deployment_advance(deployment.pk)
-            if not (self.turn(deployment) or (start and worked(deployment))):
+            if not (self.turn(deployment) or (start and run_worker_step(deployment))):
                 return Deployment.objects.get(pk=deployment.pk)
         raise AssertionError("the plan keeps changing")
 
 
-def with_engine(node: Node, engine: str = "") -> Node:
+def enable_engine(node: Node, engine: str = "") -> Node:
     Node.known.filter(pk=node.pk).update(router_engine=engine or node.name)
     return Node.known.get(pk=node.pk)

@@ -28,9 +28,9 @@ from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import Machines, spread, with_engine
-from tests.unit.deployments.engine.test_lost_machines import long_gone, vanish
-from tests.unit.deployments.updating import changed
+from tests.unit.deployments.access.subnet.routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.unit.deployments.engine.test_lost_machines import mark_lost, mark_lost_long_ago
+from tests.unit.deployments.updating import change_ensemble
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Nodes = tuple[Node, Node, Node]
@@ -40,7 +40,7 @@ Nodes = tuple[Node, Node, Node]
 def nodes(monkeypatch: pytest.MonkeyPatch) -> Nodes:
     """The host and two further machines, each with an engine of its own."""
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    host, left, right = (with_engine(world.make_node()) for _ in range(3))
+    host, left, right = (enable_engine(world.make_node()) for _ in range(3))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in (left, right):
         handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -48,13 +48,13 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Nodes:
 
 
 @pytest.fixture
-def machines() -> Machines:
-    return Machines()
+def machines() -> FakeRouters:
+    return FakeRouters()
 
 
 def submitted(nodes: Nodes, **root: Any) -> Deployment:
-    tree = spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, **root)
-    return world.submit(nodes[0], world.make_owner(), tree)
+    tree = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, **root)
+    return world.submit_ensemble(nodes[0], world.make_owner(), tree)
 
 
 def plan() -> NetworkPlan:
@@ -77,7 +77,7 @@ def outages_last(seconds: float) -> None:
     row.save()
 
 
-def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: Machines) -> None:
+def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: FakeRouters) -> None:
     deployment = submitted(nodes)
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     deployment = machines.settle(deployment)
@@ -108,9 +108,9 @@ def test_waiting_for_routers_times_out_with_a_timeline_event(nodes: Nodes) -> No
     assert timeline(deployment).count("starting without the whole private network: the router on box") == 1
 
 
-def test_a_deployment_on_one_machine_has_no_router(nodes: Nodes, machines: Machines) -> None:
-    tree = spread({"web": nodes[1].peer_id, "db": nodes[1].peer_id})
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+def test_a_deployment_on_one_machine_has_no_router(nodes: Nodes, machines: FakeRouters) -> None:
+    tree = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[1].peer_id})
+    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
     assert (deployment.status, deployment.has_subnet, Router.objects.count()) == (states.RUNNING, False, 0)
 
 
@@ -127,21 +127,21 @@ def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes,
 @pytest.mark.parametrize(("engine", "warnings"), [("its own", 0), ("", 1)])
 def test_a_submission_warns_only_if_a_machine_cannot_route(nodes: Nodes, engine: str, warnings: int) -> None:
     Node.objects.filter(pk=nodes[2].pk).update(router_engine=engine)
-    tree, owner = spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}), world.make_owner()
+    tree, owner = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}), world.make_owner()
     assert len(list_submission_warnings(owner, parse_submitted_file(tree))) == warnings
 
 
 def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
-    nodes: Nodes, machines: Machines
+    nodes: Nodes, machines: FakeRouters
 ) -> None:
     Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
-    tree = spread(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    tree = make_spread_ensemble(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
+    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
     assert {one.name for one in plan().names} == {"web", "db"}
     assert f"{nodes[0].name} runs an earlier release" in list_placement_warnings(deployment)[0].message
 
 
-def test_subnet_that_one_machine_cannot_use_is_replaced(nodes: Nodes, machines: Machines) -> None:
+def test_subnet_that_one_machine_cannot_use_is_replaced(nodes: Nodes, machines: FakeRouters) -> None:
     deployment = submitted(nodes)
     deployment_advance(deployment.pk)
     first = machines.routes[nodes[2].peer_id] = plan().segments[0].subnet
@@ -152,7 +152,7 @@ def test_subnet_that_one_machine_cannot_use_is_replaced(nodes: Nodes, machines: 
 
 @pytest.mark.parametrize("fault", ["routes", "problem"])
 def test_machine_that_reports_it_cannot_join_is_not_waited_for(
-    nodes: Nodes, machines: Machines, fault: str
+    nodes: Nodes, machines: FakeRouters, fault: str
 ) -> None:
     if fault == "routes":
         machines.routes[nodes[2].peer_id] = IPv4Network("10.0.0.0/8")
@@ -164,10 +164,12 @@ def test_machine_that_reports_it_cannot_join_is_not_waited_for(
     assert reason in list_placement_warnings(deployment)[0].message and reason in timeline(deployment)
 
 
-def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: Machines) -> None:
+def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: FakeRouters) -> None:
     first = nodes[1]
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), spread({"web": first.peer_id})))
-    changed(deployment, spread({"web": first.peer_id, "db": nodes[2].peer_id}))
+    deployment = machines.settle(
+        world.submit_ensemble(nodes[0], world.make_owner(), make_spread_ensemble({"web": first.peer_id}))
+    )
+    change_ensemble(deployment, make_spread_ensemble({"web": first.peer_id, "db": nodes[2].peer_id}))
     deployment_advance(deployment.pk)
     assert plan().segments == ()
     segment, address = Segment(subnet=IPv4Network("10.219.4.0/22")), IPv4Address("10.219.6.1")
@@ -182,11 +184,11 @@ def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machin
 
 @pytest.mark.parametrize("target", [0, 1], ids=["to a third machine", "to the other one"])
 def test_dns_name_follows_a_moved_allocation_and_the_old_address_is_forwarded(
-    nodes: Nodes, machines: Machines, target: int
+    nodes: Nodes, machines: FakeRouters, target: int
 ) -> None:
     deployment = machines.settle(submitted(nodes))
     old, web = address_of("db"), address_of("web")
-    changed(deployment, spread({"web": nodes[1].peer_id, "db": nodes[target].peer_id}))
+    change_ensemble(deployment, make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[target].peer_id}))
     assert machines.settle(deployment).status == states.RUNNING
     assert address_of("db") in list_share_addresses(plan().find_member(nodes[target].peer_id).shares[0])
     assert [(one.old, one.new) for one in plan().forwards] == [(old, address_of("db"))]
@@ -194,15 +196,15 @@ def test_dns_name_follows_a_moved_allocation_and_the_old_address_is_forwarded(
     assert {row.node for row in Router.objects.all()} == {nodes[1], nodes[target]}
 
 
-def test_router_is_removed_when_only_one_machine_remains(nodes: Nodes, machines: Machines) -> None:
+def test_router_is_removed_when_only_one_machine_remains(nodes: Nodes, machines: FakeRouters) -> None:
     deployment = machines.settle(submitted(nodes))
-    changed(deployment, spread({"web": nodes[1].peer_id}))
+    change_ensemble(deployment, make_spread_ensemble({"web": nodes[1].peer_id}))
     deployment = machines.settle(deployment)
     assert (deployment.has_subnet, Router.objects.count(), Subnet.objects.count()) == (False, 0, 0)
 
 
 def test_keys_are_deleted_at_the_end_and_a_restart_keeps_the_addresses(
-    nodes: Nodes, machines: Machines
+    nodes: Nodes, machines: FakeRouters
 ) -> None:
     deployment = machines.settle(submitted(nodes))
     before = plan()
@@ -218,7 +220,7 @@ def test_keys_are_deleted_at_the_end_and_a_restart_keeps_the_addresses(
 
 @pytest.mark.parametrize("relief", ["links", "the orchestrator's patience", "the node's patience"])
 def test_restarted_allocation_waits_a_limited_time_for_the_private_network(
-    nodes: Nodes, machines: Machines, relief: str
+    nodes: Nodes, machines: FakeRouters, relief: str
 ) -> None:
     def waiting() -> set[str]:
         return {describe_link_wait(row, timezone.now()) for row in Allocation.objects.all()}
@@ -242,7 +244,7 @@ def test_restarted_allocation_waits_a_limited_time_for_the_private_network(
     assert waiting() == {""}
 
 
-def test_timeline_records_loss_and_recovery_of_a_link(nodes: Nodes, machines: Machines) -> None:
+def test_timeline_records_loss_and_recovery_of_a_link(nodes: Nodes, machines: FakeRouters) -> None:
     Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
     deployment = machines.settle(submitted(nodes))
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
@@ -258,18 +260,24 @@ def test_timeline_records_loss_and_recovery_of_a_link(nodes: Nodes, machines: Ma
     assert timeline(deployment).count("reach each other again") == 1
 
 
-def test_an_update_does_not_wait_for_a_link_that_has_long_been_down(nodes: Nodes, machines: Machines) -> None:
+def test_an_update_does_not_wait_for_a_link_that_has_long_been_down(
+    nodes: Nodes, machines: FakeRouters
+) -> None:
     Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
     deployment = machines.settle(submitted(nodes))
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     machines.settle(deployment)
     outages_last(2 * NUMBERS.subnet_wait_s)
-    changed(deployment, spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, version=2))
+    change_ensemble(
+        deployment, make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, version=2)
+    )
     assert machines.settle(deployment).status == states.RUNNING
     assert deployment.instances.count() == 4
 
 
-def test_orchestrator_relays_between_machines_without_a_direct_link(nodes: Nodes, machines: Machines) -> None:
+def test_orchestrator_relays_between_machines_without_a_direct_link(
+    nodes: Nodes, machines: FakeRouters
+) -> None:
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     deployment = machines.settle(submitted(nodes))
     assert plan().find_member(nodes[0].peer_id) is None
@@ -282,7 +290,9 @@ def test_orchestrator_relays_between_machines_without_a_direct_link(nodes: Nodes
     assert plan().relays == ()
 
 
-def test_a_machine_cannot_take_the_name_or_the_address_of_another(nodes: Nodes, machines: Machines) -> None:
+def test_a_machine_cannot_take_the_name_or_the_address_of_another(
+    nodes: Nodes, machines: FakeRouters
+) -> None:
     deployment = machines.settle(submitted(nodes))
     before, web, db = plan(), address_of("web"), address_of("db")
     names = (Name(name="db", address=db), Name(name="web", address=db), Name(name="db", address=web))
@@ -293,27 +303,31 @@ def test_a_machine_cannot_take_the_name_or_the_address_of_another(nodes: Nodes, 
 
 
 def test_subnet_join_makes_the_orchestrator_a_member_beside_one_machine(
-    nodes: Nodes, machines: Machines
+    nodes: Nodes, machines: FakeRouters
 ) -> None:
-    tree = spread({"web": nodes[1].peer_id}, subnet={"join": True})
-    assert machines.settle(world.submit(nodes[0], world.make_owner(), tree)).status == states.RUNNING
+    tree = make_spread_ensemble({"web": nodes[1].peer_id}, subnet={"join": True})
+    assert machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree)).status == states.RUNNING
     assert {one.id: one.host for one in plan().members} == {nodes[0].peer_id: True, nodes[1].peer_id: False}
 
 
 def test_subnet_join_needs_a_router_only_while_work_is_on_another_machine(
-    nodes: Nodes, machines: Machines
+    nodes: Nodes, machines: FakeRouters
 ) -> None:
     here, join = {"web": nodes[0].peer_id}, {"join": True}
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), spread(here, subnet=join)))
+    deployment = machines.settle(
+        world.submit_ensemble(nodes[0], world.make_owner(), make_spread_ensemble(here, subnet=join))
+    )
     assert (deployment.status, Router.objects.count()) == (states.RUNNING, 0)
-    changed(deployment, spread(here | {"db": nodes[1].peer_id}, subnet=join))
+    change_ensemble(deployment, make_spread_ensemble(here | {"db": nodes[1].peer_id}, subnet=join))
     machines.settle(deployment)
     assert [one.id for one in plan().members if one.host] == [nodes[0].peer_id]
-    changed(deployment, spread(here, subnet=join))
+    change_ensemble(deployment, make_spread_ensemble(here, subnet=join))
     assert (machines.settle(deployment).status, Router.objects.count()) == (states.RUNNING, 0)
 
 
-def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, machines: Machines) -> None:
+def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(
+    nodes: Nodes, machines: FakeRouters
+) -> None:
     deployment = machines.settle(submitted(nodes))
     for name in ("web", "db"):
         Allocation.objects.filter(name=name).update(priv_addr=str(address_of(name)))
@@ -328,18 +342,18 @@ def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, 
 
 @pytest.mark.parametrize("standbys", [0, 1])
 def test_dns_name_moves_to_the_machine_that_replaces_a_lost_one(
-    nodes: Nodes, machines: Machines, standbys: int
+    nodes: Nodes, machines: FakeRouters, standbys: int
 ) -> None:
-    tree = spread({"web": nodes[0].peer_id, "db": ""})
+    tree = make_spread_ensemble({"web": nodes[0].peer_id, "db": ""})
     tree["nodes"]["at-db"] = {"allocations": ["db"], "failure_recovery": "redeploy", "redundancy": standbys}
     tree["allocations"]["web"]["resources"]["cpu"] = {"cores": 2}  # nothing else has room beside it
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
     lost, old = deployment.allocations.get(name="db").node, address_of("db")
     (other,) = {*nodes[1:]} - {lost}
     assert (plan().find_member(other.peer_id) is not None) == bool(standbys)
     machines.cut |= {frozenset((lost.peer_id, one.peer_id)) for one in nodes}
-    vanish(lost)
-    long_gone(lost)
+    mark_lost(lost)
+    mark_lost_long_ago(lost)
     assert machines.settle(deployment).status == states.RUNNING
     assert address_of("db") in list_share_addresses(plan().find_member(other.peer_id).shares[0])
     assert [one.old for one in plan().forwards] == [old]
@@ -347,17 +361,17 @@ def test_dns_name_moves_to_the_machine_that_replaces_a_lost_one(
     assert "starting without" not in timeline(deployment)
 
 
-def test_one_ensemble_node_with_a_standby_has_no_router(nodes: Nodes, machines: Machines) -> None:
-    tree = spread({"db": ""})
+def test_one_ensemble_node_with_a_standby_has_no_router(nodes: Nodes, machines: FakeRouters) -> None:
+    tree = make_spread_ensemble({"db": ""})
     tree["nodes"]["at-db"] = {"allocations": ["db"], "redundancy": 1}
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
     assert (deployment.instances.count(), Router.objects.count()) == (2, 0)
 
 
-def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: Machines) -> None:
+def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: FakeRouters) -> None:
     def tree(place: Node) -> dict[str, Any]:
         made, network = (
-            spread({"web": nodes[1].peer_id, "db": place.peer_id}),
+            make_spread_ensemble({"web": nodes[1].peer_id, "db": place.peer_id}),
             {"name": "back", "subnet": "172.28.0.0/24"},
         )
         made["allocations"]["web"]["execution"]["in_networks"] = [network]
@@ -368,9 +382,9 @@ def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: Machi
         shares = ((one.id, share) for one in plan().members for share in one.shares)
         return [key for key, share in shares if IPv4Address("172.28.0.254") in list_share_addresses(share)]
 
-    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree(nodes[2])))
+    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree(nodes[2])))
     assert holders() == [nodes[2].peer_id]
-    changed(deployment, tree(nodes[0]))
+    change_ensemble(deployment, tree(nodes[0]))
     machines.settle(deployment, start=False)
     assert holders() == [nodes[2].peer_id]
     assert machines.settle(deployment).status == states.RUNNING

@@ -26,21 +26,26 @@ from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.services import sending
 from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import Machines, key_of, spread, with_engine
-from tests.unit.deployments.played_orchestrator import ID, Orchestrator
+from tests.unit.deployments.access.subnet.routers import (
+    FakeRouters,
+    derive_key,
+    enable_engine,
+    make_spread_ensemble,
+)
+from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator
 from tests.unit.deployments.played_site import (
     CHANGING,
     WHOLE,
-    Provider,
+    FakeProvider,
     again,
-    bids_in,
-    reports,
-    silent_for,
-    steps,
-    take_work,
+    collect_bids,
+    deliver_report,
+    offer_capacity,
+    simulate_silence,
+    step_parts,
 )
-from tests.unit.deployments.updating import worked
-from tests.unit.node.doorway import House
+from tests.unit.deployments.updating import run_worker_step
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -53,18 +58,18 @@ def release() -> str:
 class Pair:
     """A deployment with `web` here and `one` on the played site, whose router is played, too."""
 
-    def __init__(self, here: House, there: Provider) -> None:
-        self.there, self.machines, self.plans = there, Machines(), []
+    def __init__(self, here: LocalSite, there: FakeProvider) -> None:
+        self.there, self.machines, self.plans = there, FakeRouters(), []
         there.other.answer, there.default_rights = self._answer, True
-        take_work(here)
+        offer_capacity(here)
         Node.objects.update(executors={"docker": {"available": True}}, router_engine="ours")
-        tree = spread({"web": here.node.peer_id, "one": there.peer_id})
+        tree = make_spread_ensemble({"web": here.node.peer_id, "one": there.peer_id})
         del tree["nodes"]["at-one"]
         tree["nodes"]["n"] = {"allocations": ["one"], "failure_recovery": "redeploy"}
         tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 4}
-        self.deployment = world.submit(here.node, here.root, tree)
+        self.deployment = world.submit_ensemble(here.node, here.root, tree)
         deployment_advance(self.deployment.pk)
-        bids_in(self.deployment)
+        collect_bids(self.deployment)
 
     def _answer(self, envelope: Envelope) -> Any:
         if document := envelope.payload().get("Network"):
@@ -78,22 +83,22 @@ class Pair:
 
     def settle(self) -> Deployment:
         for _ in range(20):
-            steps(self.deployment)
-            if not (self.machines.turn(self.deployment) or worked(self.deployment)):
+            step_parts(self.deployment)
+            if not (self.machines.turn(self.deployment) or run_worker_step(self.deployment)):
                 return again(self.deployment)
             deployment_advance(self.deployment.pk)
         raise AssertionError("the plan keeps changing")
 
 
 @pytest.fixture
-def pair(here: House, there: Provider, monkeypatch: pytest.MonkeyPatch) -> Pair:
+def pair(here: LocalSite, there: FakeProvider, monkeypatch: pytest.MonkeyPatch) -> Pair:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     there.router = "theirs"
     return Pair(here, there)
 
 
 def test_remote_site_gets_the_plan_with_the_commit_and_starts_when_the_link_is_up(pair: Pair) -> None:
-    steps(pair.deployment)
+    step_parts(pair.deployment)
     assert (pair.plans[0].generation, pair.there.told[1]) == (1, "commit")
     assert "allocate" not in pair.there.told
     deployment = pair.settle()
@@ -105,7 +110,7 @@ def test_remote_site_gets_the_plan_with_the_commit_and_starts_when_the_link_is_u
 @pytest.mark.parametrize("release", [WHOLE])
 @pytest.mark.parametrize("router", ["", "theirs"], ids=["an earlier release", "a token for its messages"])
 def test_site_that_cannot_update_a_job_gets_no_plan_and_is_not_waited_for(
-    here: House, there: Provider, router: str
+    here: LocalSite, there: FakeProvider, router: str
 ) -> None:
     there.router = router
     pair = Pair(here, there)
@@ -114,11 +119,16 @@ def test_site_that_cannot_update_a_job_gets_no_plan_and_is_not_waited_for(
     assert "names do not reach across" in list_placement_warnings(deployment)[0].message
 
 
-def test_site_reports_only_for_its_own_nodes_and_a_bad_report_keeps_the_job(pair: Pair, here: House) -> None:
+def test_site_reports_only_for_its_own_nodes_and_a_bad_report_keeps_the_job(
+    pair: Pair, here: LocalSite
+) -> None:
     before = pair.settle().subnet.reports[here.node.peer_id]
-    false = Report(member=here.node.peer_id, public_key=key_of("theirs")).model_dump(mode="json")
+    false = Report(member=here.node.peer_id, public_key=derive_key("theirs")).model_dump(mode="json")
     network = [false, {"member": pair.there.peer_id, "names": 7}]
-    assert reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, Network=network)) == ""
+    assert (
+        deliver_report(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, Network=network))
+        == ""
+    )
     assert Subnet.objects.get().reports == {here.node.peer_id: before}
 
 
@@ -128,39 +138,39 @@ def test_the_overview_names_the_machine_of_another_site(pair: Pair) -> None:
     assert not names.keys() & names.values()
 
 
-def test_new_round_trip_time_is_stored_without_sending_a_new_plan(pair: Pair, here: House) -> None:
+def test_new_round_trip_time_is_stored_without_sending_a_new_plan(pair: Pair, here: LocalSite) -> None:
     pair.settle()
     link = Link(to=here.node.peer_id, way=Way.DIRECT)
     for round_trip_ms in (1.0, 2.0):
         generation = Part.objects.get().generation
         timed = link.model_copy(update={"round_trip_ms": round_trip_ms})
         pair.machines.odd[pair.there.peer_id] = {"links": (timed,)}
-        reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, **pair.network()))
+        deliver_report(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, **pair.network()))
         deployment_advance(pair.deployment.pk)
     assert Subnet.objects.get().parsed_reports[pair.there.peer_id].links == (timed,)
     assert Part.objects.get().generation == generation
 
 
-def test_undelivered_plan_does_not_delay_marking_a_silent_site_lost(pair: Pair, here: House) -> None:
+def test_undelivered_plan_does_not_delay_marking_a_silent_site_lost(pair: Pair, here: LocalSite) -> None:
     pair.settle()
     pair.machines.cut.add(frozenset((here.node.peer_id, pair.there.peer_id)))
     pair.machines.turn(pair.deployment)
     deployment_advance(pair.deployment.pk)
     assert Part.objects.get().behind
-    silent_for(LOST_TIMEOUT + timedelta(seconds=1))
+    simulate_silence(LOST_TIMEOUT + timedelta(seconds=1))
     assert Part.objects.get().lost_at is not None
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Orchestrator:
+def site(monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node, other = with_engine(world.make_node()), world.make_owner("orchestrator")
+    node, other = enable_engine(world.make_node()), world.make_owner("orchestrator")
     other.kind = other.Kind.PEER
     other.save()
-    return Orchestrator(other, node, spread({"one": node.peer_id}))
+    return FakeOrchestrator(other, node, make_spread_ensemble({"one": node.peer_id}))
 
 
-def plan_with(site: Orchestrator, **changes: Any) -> dict[str, Any]:
+def plan_with(site: FakeOrchestrator, **changes: Any) -> dict[str, Any]:
     members = [
         {"id": key, "shares": [{"ranges": [f"10.216.3.{first}/29"], "router": f"10.216.3.{first}"}]}
         for key, first in ((site.node.peer_id, 8), ("other", 16))
@@ -168,10 +178,12 @@ def plan_with(site: Orchestrator, **changes: Any) -> dict[str, Any]:
     return {"generation": 1, "segments": [{"subnet": "10.216.0.0/22"}], "members": members} | changes
 
 
-def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(site: Orchestrator) -> None:
+def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(
+    site: FakeOrchestrator,
+) -> None:
     site.hold("one", network=plan_with(site))
     assert respond_with_job_report(ID, timezone.now()).network == []
-    report = Report(member=site.node.peer_id, generation=1, public_key=key_of("ours"))
+    report = Report(member=site.node.peer_id, generation=1, public_key=derive_key("ours"))
     record_router_report(ID, Router.objects.get().node_id, report)
     due = find_due_job_report(ID, timezone.now())
     assert due is not None and due.state.wire()["Network"] == [report.model_dump(mode="json")]
@@ -179,12 +191,12 @@ def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(
     world.started(site.row("one"))
     site.wish("stop", "one").send(network=plan_with(site))
     assert Router.objects.exists()
-    world.ended(site.row("one"), "stopped", None)
+    world.report_ended(site.row("one"), "stopped", None)
     assert deployment_advance(ID) == states.COMPLETED
     assert not Router.objects.exists() and "Network" not in respond_with_job_report(ID, timezone.now()).wire()
 
 
-def test_job_update_without_a_plan_removes_the_router(site: Orchestrator) -> None:
+def test_job_update_without_a_plan_removes_the_router(site: FakeOrchestrator) -> None:
     site.hold("one", network=plan_with(site))
     site.send()
     assert not Router.objects.exists()
@@ -208,7 +220,7 @@ def test_job_update_without_a_plan_removes_the_router(site: Orchestrator) -> Non
     ],
 )
 def test_provider_keeps_its_plan_and_reports_why_the_next_one_is_invalid(
-    site: Orchestrator, changes: dict[str, Any], said: str
+    site: FakeOrchestrator, changes: dict[str, Any], said: str
 ) -> None:
     site.hold("one", network=plan_with(site))
     site.send(network=plan_with(site, generation=2, **changes))
@@ -224,8 +236,8 @@ def test_provider_keeps_its_plan_and_reports_why_the_next_one_is_invalid(
     [("iroh", "none", True), ("iroh", "https://lab.example.org", False), ("https", "none", False)],
 )
 def test_plan_and_submission_warn_of_a_network_between_home_routers(
-    here: House,
-    there: Provider,
+    here: LocalSite,
+    there: FakeProvider,
     monkeypatch: pytest.MonkeyPatch,
     transport: str,
     own_address: str,
@@ -234,13 +246,13 @@ def test_plan_and_submission_warn_of_a_network_between_home_routers(
     monkeypatch.setattr(OUTSIDE, "probe", None)
     monkeypatch.setenv("DMS_ADVERTISE", own_address)
     there.router, there.default_rights, there.host = "theirs", True, "192.168.1.20"
-    take_work(here)
+    offer_capacity(here)
     Node.objects.update(executors={"docker": {"available": True}}, router_engine="ours")
     if transport == "iroh":
         monkeypatch.setitem(OUTSIDE.transports, "iroh", there.other)
         monkeypatch.setattr(sending, "is_endpoint_enabled", lambda: True)
         Peer.objects.update(endpoint_key="a" * 64, used_address=f"iroh://{'a' * 64}")
-    tree = spread({"web": here.node.peer_id, "one": there.peer_id})
+    tree = make_spread_ensemble({"web": here.node.peer_id, "one": there.peer_id})
     del tree["nodes"]["at-one"]
     tree["nodes"]["n"] = {"allocations": ["one"]}
     tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 4}

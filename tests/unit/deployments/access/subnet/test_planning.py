@@ -19,7 +19,7 @@ from deployments.access.subnet.rules.segments import collect_party_networks
 from deployments.access.subnet.rules.shares import list_share_addresses
 from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, NetworkPlan, Report
 from deployments.spec.ensemble.workload.networks import Network
-from tests.unit.deployments.access.subnet.routers import Machines, endpoint_of, key_of
+from tests.unit.deployments.access.subnet.routers import FakeRouters, derive_endpoint, derive_key
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ def owners(plan: NetworkPlan) -> dict[IPv4Address, str]:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_every_plan_is_valid_stable_and_assigns_no_address_in_use(seed: int) -> None:
-    random, machines, names = Random(seed), Machines(), "abcdefgh"
+    random, machines, names = Random(seed), FakeRouters(), "abcdefgh"
     plan, memory, reports, now = None, PlannerState(), {}, NOW
     places = {name: random.choice("XYZ") for name in names}
     for _ in range(25):
@@ -134,7 +134,7 @@ def test_large_address_share_leaves_room_and_too_many_replicas_are_reported() ->
 
 
 def test_a_client_has_one_address_and_keeps_it() -> None:
-    client = party("client:1", public_key=key_of("laptop"), via="A")
+    client = party("client:1", public_key=derive_key("laptop"), via="A")
     plan = first_plan(party("A", "a"), client)
     wish = DesiredNetwork(parties=[party("0", "z"), party("A", "a", "b", "c", "d"), client], pool=POOL)
     later = compute_network_plan(wish, {}, plan, PlannerState(), NOW, Random(2))[0]
@@ -143,20 +143,20 @@ def test_a_client_has_one_address_and_keeps_it() -> None:
 
 
 def test_endpoints_list_self_reported_ones_before_observed_ones() -> None:
-    wish, machines = DesiredNetwork(parties=[party("A", "a"), party("B", "b")], pool=POOL), Machines()
-    machines.odd["A"] = {"endpoints": (Endpoint(host="127.0.0.1", port=53), endpoint_of("A"))}
+    wish, machines = DesiredNetwork(parties=[party("A", "a"), party("B", "b")], pool=POOL), FakeRouters()
+    machines.odd["A"] = {"endpoints": (Endpoint(host="127.0.0.1", port=53), derive_endpoint("A"))}
     plan = first_plan(*wish.parties)
     for _ in range(2):
         plan = compute_network_plan(
             wish, {key: machines.report(plan, key) for key in "AB"}, plan, PlannerState(), NOW, Random(1)
         )[0]
-    assert plan.find_member("A").endpoints == (endpoint_of("A"), endpoint_of("A", 50_000))
+    assert plan.find_member("A").endpoints == (derive_endpoint("A"), derive_endpoint("A", 50_000))
 
 
 def test_replicas_on_two_machines_share_their_dns_name() -> None:
     wish = DesiredNetwork(parties=[party("A", "web"), party("B", "web")], pool=POOL)
     plan = first_plan(*wish.parties)
-    reports = {key: Machines().report(plan, key, ["web"]) for key in "AB"}
+    reports = {key: FakeRouters().report(plan, key, ["web"]) for key in "AB"}
     names = compute_network_plan(wish, reports, plan, PlannerState(), NOW, Random(1))[0].names
     assert set(names) == {Name(name="web", address=one.names[0].address) for one in reports.values()}
     assert len(names) == 2

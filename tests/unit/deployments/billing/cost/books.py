@@ -26,8 +26,8 @@ from deployments.models import Allocation, AllocationSample, Charge, Contract, S
 from node.models import Node, Peer
 from node.peers.services.peers import upsert_peer
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import Orchestrator
-from tests.unit.node.other_site import Other
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.unit.node.other_site import FakeSite
 
 BEGIN = datetime(2027, 3, 10, 12, tzinfo=UTC)
 HOUR, DAY = 3_600, 86_400
@@ -35,7 +35,7 @@ BY_TIME = {"payment_model": "pay_per_time_utilization", "fee_per_time_unit": "0.
 
 
 @dataclass
-class Machine:
+class MachineClocks:
     """`true` is the real time, and `wrong` what the time of day is off by."""
 
     traveller: Any
@@ -63,11 +63,11 @@ class Machine:
 
 
 @dataclass
-class Partner:
+class PartnerSite:
     """Another site of this release, as the provider or the requestor of this one."""
 
     node: Node
-    other: Other = field(default_factory=lambda: Other(name="lab"))
+    other: FakeSite = field(default_factory=lambda: FakeSite(name="lab"))
 
     def __post_init__(self) -> None:
         if not Peer.objects.filter(did=self.did).exists():
@@ -119,11 +119,11 @@ class Partner:
         paper = type(row).objects.get(pk=row.pk).paper
         self.sends(paper.with_act(self.other.key, deed, timezone.now(), reference))
 
-    def guest(self, *names: str, contract: Contract | None = None, **changes: Any) -> Orchestrator:
+    def guest(self, *names: str, contract: Contract | None = None, **changes: Any) -> FakeOrchestrator:
         """Return one of its deployments on this site, whose services have half a core, 256 MiB and 1 GiB of disk."""
-        tree = world.ensemble({name: world.allocation("service", **changes) for name in names})
+        tree = world.make_ensemble({name: world.make_allocation("service", **changes) for name in names})
         tree |= {"contracts": {"c": {"did": contract.did}}} if contract else {}
-        return Orchestrator(ensure_peer_identity(self.did), self.node, tree, key=secrets.token_hex(32))
+        return FakeOrchestrator(ensure_peer_identity(self.did), self.node, tree, key=secrets.token_hex(32))
 
     def signs(self, row: Statement, **readings: tuple[int, str]) -> Statement:
         """Answer this site's claim. Its meter agrees, except for the `readings` of the lines with these names."""
@@ -145,18 +145,18 @@ class Partner:
         return Statement.objects.filter(site=self.did, given=True, standing="unsigned").first()
 
 
-def ends(guest: Orchestrator, name: str, ending: ExecutionEnd, number: int = 1) -> None:
+def end_guest_job(guest: FakeOrchestrator, name: str, ending: ExecutionEnd, number: int = 1) -> None:
     record_allocation_end(guest.row(name, number), ending)
     deployment_advance(guest.key)
 
 
-def so_far(**which: Any) -> tuple[int, str]:
+def read_meter(**which: Any) -> tuple[int, str]:
     """Return the seconds and the money of the meter until now, such as `(60, "0.01 EUR")`."""
     found = sum_charges(Charge.objects.filter(**which), Span(0, to_epoch_second(timezone.now())))
     return found.seconds, " and ".join(f"{one.amount.normalize():f} {one.currency}" for one in found.exact)
 
 
-def charged(site: str, start: datetime, seconds: int, price: str = "1", **more: Any) -> Charge:
+def make_charged_span(site: str, start: datetime, seconds: int, price: str = "1", **more: Any) -> Charge:
     """Return a span of work that is not stored yet."""
     usual = {
         "given": True,

@@ -9,13 +9,13 @@ from deployments.billing.cost.services import meter
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import BEGIN, Machine, Partner
+from tests.unit.deployments.billing.cost.books import BEGIN, MachineClocks, PartnerSite
 
 
 @pytest.fixture
 def machine(monkeypatch):
     with time_machine.travel(BEGIN, tick=False) as traveller:
-        made = Machine(traveller)
+        made = MachineClocks(traveller)
         monkeypatch.setattr(meter, "read_clock", made.read)
         yield made
 
@@ -27,5 +27,5 @@ def node(machine, monkeypatch) -> Node:
 
 
 @pytest.fixture
-def lab(node) -> Partner:
-    return Partner(node)
+def lab(node) -> PartnerSite:
+    return PartnerSite(node)

@@ -28,9 +28,9 @@ from deployments.billing.cost.services import contracts, statements
 from deployments.models import Contract
 from node.actors.registry import Call
 from node.models import Peer
-from tests.support.examples import examples
-from tests.unit.deployments.billing.cost.books import BY_TIME, DAY, HOUR, Partner
-from tests.unit.node.other_site import Other
+from tests.support.examples import count_examples
+from tests.unit.deployments.billing.cost.books import BY_TIME, DAY, HOUR, PartnerSite
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -168,7 +168,7 @@ def test_termination_notice_of_one_contract_cannot_end_another(lab):
 def test_replayed_contract_is_refused_and_does_not_revive_an_ended_one(node, lab, machine):
     row = lab.contract()
     running = row.paper
-    third = Partner(node, Other(name="third"))
+    third = PartnerSite(node, FakeSite(name="third"))
     assert refused(third.sends, running).code == "contract_replayed"
     lab.does(row, Deed.TERMINATE)
     machine.passes(1)
@@ -280,7 +280,7 @@ def test_any_timing_of_actions_gives_only_valid_state_transitions(lab):
     begin, key = timezone.now(), lab.other.key
     moments = st.integers(-5, 40).map(lambda number: begin + timedelta(seconds=number))
 
-    @settings(max_examples=examples(1_000))
+    @settings(max_examples=count_examples(1_000))
     @given(moments, st.none() | moments, st.none() | moments, st.integers(0, 10), moments)
     def check(start, accepted, ended, notice_s, now):
         end = max(start, begin) + timedelta(seconds=20)
@@ -310,7 +310,7 @@ def test_contract_with_any_changed_field_is_rejected(lab):
             [path] if items is None else [one for name, item in items for one in places(item, (*path, name))]
         )
 
-    @settings(max_examples=examples(1_000))
+    @settings(max_examples=count_examples(1_000))
     @given(
         st.sampled_from(places(document)), st.none() | st.booleans() | st.integers() | st.text(max_size=30)
     )

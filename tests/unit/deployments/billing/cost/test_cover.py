@@ -9,8 +9,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.services.contracts import terminate_contract
 from deployments.models import Allocation, Bid, Contract
 from node.models import Node
-from tests.unit.deployments.billing.cost.books import Partner
-from tests.unit.node.other_site import Other
+from tests.unit.deployments.billing.cost.books import PartnerSite
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ONE_CORE = {"resource_configuration": {"cpu": {"cores": 1}}}
@@ -32,7 +32,7 @@ def test_provider_that_requires_a_contract_declines_bids_without_one(lab):
 
 def test_a_provider_does_not_bid_under_a_contract_that_is_unsigned_ended_or_another_sites(node, lab):
     lab.sends(proposal := lab.proposal())
-    ended, foreign = lab.contract(), Partner(node, Other(name="third")).contract()
+    ended, foreign = lab.contract(), PartnerSite(node, FakeSite(name="third")).contract()
     terminate_contract(ended.did, timezone.now())
     rows = (Contract.objects.get(pk=proposal.contract_did), ended, foreign)
     found = [against(lab.guest("web", contract=row), "web")[0][0] for row in rows]

@@ -21,7 +21,7 @@ from deployments.rules.failures import Cause
 from node.capability.rules.money import Rates
 from node.models import Node, Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, ends, so_far
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, end_guest_job, read_meter
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -46,7 +46,7 @@ def test_an_instance_costs_its_resources_and_its_share_of_the_fixed_amount(node,
     guest.stop("db")
     machine.passes(HOUR)
     # Each costs 0.5 x 0.02 + 0.25 x 0.004 + 0.50 / 2 = 0.261 an hour.
-    assert so_far() == (5 * HOUR, "1.305 EUR")
+    assert read_meter() == (5 * HOUR, "1.305 EUR")
 
 
 def test_later_rate_change_affects_neither_bids_nor_running_instances(node, lab, guest, machine):
@@ -57,12 +57,14 @@ def test_later_rate_change_affects_neither_bids_nor_running_instances(node, lab,
     other.wish("run", "late").send()
     world.started(other.row("late"))
     machine.passes(HOUR)
-    assert so_far() == (2 * HOUR, "1.2 EUR")
+    assert read_meter() == (2 * HOUR, "1.2 EUR")
 
 
 def test_work_of_local_users_is_not_charged(node, machine):
     asks(node, "1 EUR")
-    own = world.submit(node, world.make_owner(), world.ensemble({"web": world.allocation("service")}))
+    own = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"web": world.make_allocation("service")})
+    )
     deployment_advance(own.pk)
     assert world.started(Allocation.objects.get())
     assert not Charge.objects.exists()
@@ -72,17 +74,17 @@ def test_late_detected_exit_is_charged_until_the_engines_exit_time(guest, machin
     ended = timezone.now() + timedelta(minutes=10)
     guest.wish("stop", "web").send()
     machine.passes(5 * HOUR)
-    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=ended))
-    assert so_far() == (600, "0.1 EUR")
+    end_guest_job(guest, "web", ExecutionEnd(Cause.STOPPED, at=ended))
+    assert read_meter() == (600, "0.1 EUR")
 
 
 def test_restart_after_a_crash_continues_the_same_charge(guest, machine):
     machine.passes(100)
-    ends(guest, "web", ExecutionEnd(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
+    end_guest_job(guest, "web", ExecutionEnd(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
     machine.passes(2)
     assert world.started(guest.row("web"))
     machine.passes(98)
-    assert (Charge.objects.count(), so_far()[0]) == (1, 200)
+    assert (Charge.objects.count(), read_meter()[0]) == (1, 200)
 
 
 def test_a_stopped_instance_costs_nothing_until_it_starts_again(lab, machine):
@@ -94,7 +96,7 @@ def test_a_stopped_instance_costs_nothing_until_it_starts_again(lab, machine):
     guest.start("web")
     assert world.started(guest.row("web"))
     machine.passes(50)
-    assert so_far(key="web~1")[0] == 150
+    assert read_meter(key="web~1")[0] == 150
 
 
 def test_a_machine_without_power_charges_until_its_last_sample(guest, machine):
@@ -103,10 +105,10 @@ def test_a_machine_without_power_charges_until_its_last_sample(guest, machine):
     machine.passes(9 * HOUR)
     machine.reboots()
     machine.passes(30)
-    ends(guest, "web", ExecutionEnd(Cause.ENGINE_RESTARTED, at=timezone.now()))
+    end_guest_job(guest, "web", ExecutionEnd(Cause.ENGINE_RESTARTED, at=timezone.now()))
     assert world.started(guest.row("web"))
     machine.passes(HOUR)
-    assert so_far() == (2 * HOUR, "1.2 EUR")
+    assert read_meter() == (2 * HOUR, "1.2 EUR")
 
 
 def test_a_lost_node_charges_until_its_last_sample(guest, machine):
@@ -115,7 +117,7 @@ def test_a_lost_node_charges_until_its_last_sample(guest, machine):
     machine.passes(HOUR)
     write_off_allocations(Allocation.objects.all(), Cause.NODE_LOST, "lost", timezone.now())
     machine.passes(HOUR)
-    assert so_far()[0] == HOUR
+    assert read_meter()[0] == HOUR
 
 
 def test_statement_excludes_the_time_while_a_node_is_lost(lab, guest, machine):
@@ -136,7 +138,7 @@ def test_clock_change_does_not_change_the_charged_duration(guest, machine, step)
     machine.passes(100)
     machine.is_off_by(step)
     machine.passes(100)
-    ends(guest, "web", ExecutionEnd(Cause.GONE, at=timezone.now()))
+    end_guest_job(guest, "web", ExecutionEnd(Cause.GONE, at=timezone.now()))
     assert Charge.objects.get().span.seconds == 200
 
 
@@ -161,7 +163,7 @@ def test_charge_dated_years_ahead_is_moved_back_to_the_current_month(node, lab, 
     machine.is_off_by(0)
     lab.is_heard()
     reconcile_meters(node, timezone.now())
-    assert so_far()[0] == 60
+    assert read_meter()[0] == 60
 
 
 def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node, guest, machine):
@@ -174,9 +176,9 @@ def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node
     machine.passes(60)
     del guest.wishes["web", 1]
     guest.wish("run", "web", number=2, current=True).send()
-    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
+    end_guest_job(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
     machine.passes(HOUR - 60)
-    assert (so_far(key="web~1"), so_far(key="web~2")) == ((3_660, "0.61 EUR"), (HOUR, "1.2 EUR"))
+    assert (read_meter(key="web~1"), read_meter(key="web~2")) == ((3_660, "0.61 EUR"), (HOUR, "1.2 EUR"))
     # The report no longer lists the old instance, and still has its end.
     told = respond_with_job_report(guest.key, timezone.now()).metered
     assert [(key, end and end - start) for key, _, start, end in told] == [("web~2", None), ("web~1", 3_660)]
@@ -189,7 +191,7 @@ def test_instance_from_before_an_upgrade_is_metered_from_then_on_without_price(n
     for _ in range(2):
         reconcile_meters(node, timezone.now())
     machine.passes(60)
-    assert so_far() == (60, "")
+    assert read_meter() == (60, "")
 
 
 def test_charges_survive_deletion_of_the_deployment(guest, machine):
@@ -199,7 +201,7 @@ def test_charges_survive_deletion_of_the_deployment(guest, machine):
     delete_ended_deployments([guest.key], actor="")
     purge_deleted_deployments(lambda key: None)
     assert not Deployment.objects.exists()
-    assert so_far() == (HOUR, "0.6 EUR")
+    assert read_meter() == (HOUR, "0.6 EUR")
 
 
 def test_charge_has_a_person_name_only_if_the_requesting_site_sends_it(lab):
@@ -228,5 +230,5 @@ def test_retained_volume_is_charged_the_bid_rate_per_started_gib(node, lab, mach
         machine.passes(days * DAY)
         Volume.objects.update(used_bytes=size)
     # 2 GiB and then 5 GiB, each for a third of a month.
-    assert so_far(kind="volume")[1] == cost
+    assert read_meter(kind="volume")[1] == cost
     assert not Charge.objects.filter(end=OPEN).exists()

@@ -18,7 +18,7 @@ from deployments.rules.failures import Cause
 from node.capability.rules.money import Money
 from node.models import Node
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, ends, so_far
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, end_guest_job, read_meter
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 RENT = {
@@ -85,7 +85,7 @@ def test_each_payment_model_gives_the_documented_charge_and_bid_price(node, lab,
     first.stop("web")
     second.stop("fit")
     machine.passes(HOUR / 2)
-    assert so_far() == (3 * HOUR, cost)
+    assert read_meter() == (3 * HOUR, cost)
 
 
 def test_rent_is_divided_between_months_by_the_second(lab, machine):
@@ -132,8 +132,8 @@ def test_work_runs_through_the_notice_period_and_is_then_stopped(node, lab, mach
     assert after(60) == (f"{contract} ends on Wed 15:00 UTC", "run")
     assert after(15 * 60)[1] == "stop"
     assert "its contract has ended" in guest.job.failure
-    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
-    assert so_far() == (3 * HOUR, "1.8 EUR")
+    end_guest_job(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
+    assert read_meter() == (3 * HOUR, "1.8 EUR")
 
 
 def test_short_payment_periods_make_one_statement_a_day(lab, machine):

@@ -27,20 +27,20 @@ from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable
 from node.volume.person_keys import derive_person_key
 from tests.unit.deployments import updating, world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, Partner, charged, so_far
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, PartnerSite, make_charged_span, read_meter
 from tests.unit.deployments.played_site import (
     CHANGING,
     WHOLE,
     again,
-    bids_in,
-    reports,
-    running,
-    silent_for,
-    steps,
-    submitted,
-    take_work,
+    collect_bids,
+    deliver_report,
+    offer_capacity,
+    simulate_silence,
+    start_remote_deployment,
+    step_parts,
+    submit_deployment,
 )
-from tests.unit.node.other_site import Other
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -52,12 +52,12 @@ def release(machine):
 
 @pytest.fixture
 def lab(here, there):
-    return Partner(here.node, there.other)
+    return PartnerSite(here.node, there.other)
 
 
 def tells(there, deployment, *spans, **more):
     metered = [["one~1", number, start, end] for number, (start, end) in enumerate(spans)]
-    reports(there, deployment, there.report(deployment.pk, Metered=metered, **more))
+    deliver_report(there, deployment, there.report(deployment.pk, Metered=metered, **more))
 
 
 def under(contract):
@@ -66,17 +66,17 @@ def under(contract):
 
 def refused(here, **root):
     with pytest.raises(Refusal) as caught:
-        submitted(here, **root)
+        submit_deployment(here, **root)
     return caught.value
 
 
 def test_requestor_prices_reported_usage_from_its_own_copy_of_the_bid(machine, here, there):
     there.price = "0.36"
-    deployment, begin = running(here, there), to_epoch_second(timezone.now())
+    deployment, begin = start_remote_deployment(here, there), to_epoch_second(timezone.now())
     there.price = "100"
     machine.passes(3 * HOUR)
     tells(there, deployment, (begin, begin + HOUR), (begin + 2 * HOUR, None))
-    assert so_far(given=False, owner=here.root) == (2 * HOUR, "0.72 EUR")
+    assert read_meter(given=False, owner=here.root) == (2 * HOUR, "0.72 EUR")
     assert set(Charge.objects.values_list("person", flat=True)) == {
         derive_person_key(here.root.did, there.other.did)
     }
@@ -84,28 +84,28 @@ def test_requestor_prices_reported_usage_from_its_own_copy_of_the_bid(machine, h
 
 def test_charge_cannot_exceed_the_price_shown_in_the_bid(machine, here, there):
     there.price, there.terms = "0.36", {"rates": {"amount": "0", "currency": "EUR", "core": "500"}}
-    running(here, there)
+    start_remote_deployment(here, there)
     machine.passes(HOUR)
-    assert so_far() == (HOUR, "0.36 EUR")
+    assert read_meter() == (HOUR, "0.36 EUR")
 
 
 @pytest.mark.parametrize("spans", [[(-DAY, DAY)], [(0, HOUR)] * 50, [(0, HOUR), (0, None)], [(0, None)] * 3])
 def test_a_provider_cannot_report_more_time_than_has_passed(machine, here, there, spans):
-    deployment, begin = running(here, there), to_epoch_second(timezone.now())
+    deployment, begin = start_remote_deployment(here, there), to_epoch_second(timezone.now())
     machine.passes(HOUR)
     tells(there, deployment, *((begin + start, end and begin + end) for start, end in spans))
-    assert HOUR <= so_far()[0] <= HOUR + 120
+    assert HOUR <= read_meter()[0] <= HOUR + 120
 
 
 def test_number_of_usage_spans_reported_by_a_provider_is_limited(machine, here, there):
-    tells(there, running(here, there), *[(to_epoch_second(timezone.now()),) * 2] * 5_000)
+    tells(there, start_remote_deployment(here, there), *[(to_epoch_second(timezone.now()),) * 2] * 5_000)
     assert Charge.objects.count() == 100
 
 
 def test_reported_instance_that_was_never_placed_costs_nothing(machine, here, there):
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     Charge.objects.all().delete()
-    reports(
+    deliver_report(
         there, deployment, there.report(deployment.pk, Metered=[["one~7", 0, 5, None], ["other~1", 0, 5, 9]])
     )
     assert not Charge.objects.exists()
@@ -113,75 +113,77 @@ def test_reported_instance_that_was_never_placed_costs_nothing(machine, here, th
 
 def test_lost_site_is_metered_until_given_up_and_corrected_by_its_report(machine, here, there):
     deployment, begin = (
-        running(here, there, spec={"failure_recovery": "redeploy"}),
+        start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"}),
         to_epoch_second(timezone.now()),
     )
     machine.passes(100)
-    silent_for(timedelta(seconds=100))
+    simulate_silence(timedelta(seconds=100))
     machine.passes(HOUR)
-    assert so_far()[0] == 100
+    assert read_meter()[0] == 100
     tells(there, deployment, (begin, begin + 23))
-    assert so_far()[0] == 23
+    assert read_meter()[0] == 23
 
 
 @pytest.mark.parametrize("release", [WHOLE])
 def test_site_of_an_earlier_release_is_metered_from_its_starts_and_ends(machine, here, there):
     there.price = "0.36"
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     machine.passes(2 * HOUR)
     report = there.report(deployment.pk)
     ended = (timezone.now() - timedelta(hours=1)).isoformat()
     report["Allocations"][0] |= {"status": "failed", "ended_at": ended}
-    reports(there, deployment, report)
-    assert so_far() == (HOUR, "0.36 EUR")
+    deliver_report(there, deployment, report)
+    assert read_meter() == (HOUR, "0.36 EUR")
 
 
 def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):
     there.terms = {"rates": {"amount": "0", "currency": "EUR", "volume": "0.03"}}
     said = "volumes on there cost 0.03 EUR per GiB-month, until they are deleted"
     planned = plan_placement(
-        owner=here.root, node=here.node, ensemble=world.ensemble({"one": world.allocation()})
+        owner=here.root, node=here.node, ensemble=world.make_ensemble({"one": world.make_allocation()})
     )
     assert said in [one.message for one in planned.warnings]
-    assert running(here, there).events.filter(text=said).exists()
+    assert start_remote_deployment(here, there).events.filter(text=said).exists()
     far = Node.known.get(site=there.other.did)
     Volume.objects.create(
         node=far, owner=here.root, name="data", stored_as="data.0123456789abcdef", used_bytes=1
     )
     meter_volumes(timezone.now())
     machine.passes(10 * DAY)
-    assert so_far(kind="volume", owner=here.root, name="data")[1] == "0.01 EUR"
+    assert read_meter(kind="volume", owner=here.root, name="data")[1] == "0.01 EUR"
 
 
 @pytest.mark.parametrize("told", [True, False])
 def test_person_name_is_sent_only_to_sites_configured_to_receive_names(machine, here, there, told):
     Peer.objects.update(gets_names=told)
-    running(here, there)
+    start_remote_deployment(here, there)
     assert there.committed.get("PersonName") == ("root" if told else None)
 
 
 def test_work_under_a_contract_goes_to_its_provider_at_its_price(machine, here, there, lab):
-    take_work(here)
+    offer_capacity(here)
     contract = lab.contract(provides=True)
     there.price, there.terms = "50", {"contract": contract.did}
-    deployment = running(here, there, **under(contract))
+    deployment = start_remote_deployment(here, there, **under(contract))
     assert (Allocation.objects.get().contract, sum_hourly_price(deployment).words) == (
         contract,
         "0.60 EUR an hour",
     )
     machine.passes(HOUR)
-    assert so_far() == (HOUR, "0.6 EUR")
+    assert read_meter() == (HOUR, "0.6 EUR")
 
 
 def test_a_bid_without_the_contract_does_not_count(machine, here, there, lab):
-    deployment = submitted(here, **under(lab.contract(provides=True)))
-    bids_in(deployment)
+    deployment = submit_deployment(here, **under(lab.contract(provides=True)))
+    collect_bids(deployment)
     assert again(deployment).status == states.FAILED
     assert "its bid is not under a contract that the ensemble names" in str(deployment.reasons)
 
 
 def test_a_site_without_a_contract_is_not_asked(machine, here, there):
-    deployment = submitted(here, **under(Partner(here.node, Other(name="third")).contract(provides=True)))
+    deployment = submit_deployment(
+        here, **under(PartnerSite(here.node, FakeSite(name="third")).contract(provides=True))
+    )
     assert (
         "none is with this site" in BidRequest.objects.get(deployment=deployment).unanswered[there.other.did]
     )
@@ -207,7 +209,7 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
     assert [refused(here, **root).code for root in cases.values()] == list(cases)
     assert refused(here, **under(Contract(did="did:key:z"))).code == "contract_foreign"
     assert not Deployment.objects.exists()
-    tree = world.ensemble({"one": world.allocation()}, **under(ended))
+    tree = world.make_ensemble({"one": world.make_allocation()}, **under(ended))
     assert (
         "ended on"
         in plan_placement(owner=here.root, node=here.node, ensemble=tree, own_site=True).trial.forbidden
@@ -215,19 +217,19 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
 
 
 def test_work_is_notified_of_contract_termination_and_moves_back_at_the_end(machine, here, there, lab):
-    take_work(here)
+    offer_capacity(here)
     contract = lab.contract(provides=True, notice_s=10)
     there.terms = {"contract": contract.did}
-    deployment = running(here, there, **under(contract))
+    deployment = start_remote_deployment(here, there, **under(contract))
     contracts.terminate_contract(contract.did, timezone.now())
     assert deployment.events.filter(text__contains="then its work moves or stops", untold=True).exists()
     machine.passes(10)
     there.states, there.status, there.lapsed = {"one": "terminated"}, states.FAILED, True
     there.refuses["request"] = Refusal("declined", "the contract has ended")
-    reports(there, deployment)
+    deliver_report(there, deployment)
     deployment_advance(deployment.pk)
-    steps(deployment)
-    bids_in(deployment)
+    step_parts(deployment)
+    collect_bids(deployment)
     assert deployment.allocations.get().node == here.node
 
 
@@ -269,7 +271,9 @@ def test_contract_is_resent_until_it_is_delivered(machine, here, there, lab):
 
 def spends(who, hours, **more):
     start = timezone.now() - timedelta(hours=hours)
-    charged("did:key:zLab", start, int(hours * HOUR), **{"given": False, "owner": who} | more).save()
+    make_charged_span(
+        "did:key:zLab", start, int(hours * HOUR), **{"given": False, "owner": who} | more
+    ).save()
     budgets.send_budget_warnings(timezone.now())
     return list(Notice.objects.filter(kind="budget").order_by("pk").values_list("to__name", "title"))
 
@@ -278,22 +282,24 @@ def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine
     budgets.set_budget(here.root, Money.parse("10 EUR"))
     assert spends(here.root, 7.9) == spends(here.root, 50, currency="USD") == spends(here.person, 50) == []
     assert spends(here.root, 0.1) == spends(here.root, 1) == [("root", "The budget of root is 80 % spent")]
-    waiting = submitted(here)
+    waiting = submit_deployment(here)
     assert spends(here.root, 1)[1:] == [("root", "The budget of root is used up")]
     assert refused(here).detail == "the budget is used up: root has spent 10.00 EUR of 10.00 EUR this month"
-    bids_in(waiting)
+    collect_bids(waiting)
     assert (again(waiting).status, "commit" in there.told) == (states.FAILED, False)
-    world.submit(here.node, here.root, world.ensemble({"one": world.allocation()}), machines=Machines.OWN)
+    world.submit_ensemble(
+        here.node, here.root, world.make_ensemble({"one": world.make_allocation()}), machines=Machines.OWN
+    )
     machine.goes_to(2027, 4, 1)
-    assert submitted(here)
+    assert submit_deployment(here)
 
 
 def test_exhausted_budget_lets_work_continue_and_change_but_not_grow(machine, here, there):
-    deployment = running(here, there)
+    deployment = start_remote_deployment(here, there)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
 
     def change(cores):
-        one = world.allocation("service")
+        one = world.make_allocation("service")
         one["resources"]["cpu"]["cores"] = cores
         ensemble, text = world.parse_or_refuse(
             {"allocations": {"one": one}, "nodes": {"n": {"allocations": ["one"]}}}
@@ -310,16 +316,16 @@ def test_exhausted_budget_lets_work_continue_and_change_but_not_grow(machine, he
 
 @pytest.mark.parametrize("held_by", ["rule", "peer", "restore"])
 def test_exhausted_budget_still_allows_work_that_stays_on_this_site(machine, here, there, held_by):
-    take_work(here)
+    offer_capacity(here)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
     if held_by == "rule":
         OwnMachinesRule.objects.create(identity=here.root)
     members = {"rule": {}, "peer": {"peer": here.node.peer_id}, "restore": {"failure_recovery": "restore"}}
     nodes = {"n": {"allocations": ["one"], **members[held_by]}}
-    tree = world.ensemble({"one": world.allocation("service")}, nodes=nodes)
+    tree = world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
     assert plan_placement(owner=here.root, node=here.node, ensemble=tree).placeable
-    row = world.submit(here.node, here.root, tree)
-    updating.played(row)
+    row = world.submit_ensemble(here.node, here.root, tree)
+    updating.run_until_settled(row)
     assert row.status == states.RUNNING
 
 
@@ -327,7 +333,9 @@ def test_exhausted_budget_refuses_standbys_of_work_that_starts_on_this_site(mach
     budgets.set_budget(here.root, Money.parse("0 EUR"))
     nodes = {"n": {"allocations": ["one"], "peer": here.node.peer_id, "redundancy": 1}}
     with pytest.raises(Refusal, match="the budget is used up"):
-        world.submit(here.node, here.root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
+        world.submit_ensemble(
+            here.node, here.root, world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
+        )
 
 
 def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
@@ -336,28 +344,31 @@ def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
         TeamMembership.objects.create(team=team, identity=who, role=Role.objects.get(name="deployer"))
     budgets.set_budget(team, Money.parse("2 EUR"))
     assert {name for name, _ in spends(here.person, 2, team=team)} == {"root", "person"}
-    tree = world.ensemble({"one": world.allocation()})
+    tree = world.make_ensemble({"one": world.make_allocation()})
     with pytest.raises(Refusal, match="uni/optics has spent"):
-        world.submit(here.node, here.root, tree, team=team)
-    assert world.submit(here.node, here.root, tree)
+        world.submit_ensemble(here.node, here.root, tree, team=team)
+    assert world.submit_ensemble(here.node, here.root, tree)
 
 
 def test_exhausted_budget_stops_an_update_from_moving_work_to_another_site(machine, here, there):
-    take_work(here)
+    offer_capacity(here)
 
     def version(peer):
-        tree = {"allocations": {"one": world.allocation("service")}, "nodes": {"n": {"allocations": ["one"]}}}
+        tree = {
+            "allocations": {"one": world.make_allocation("service")},
+            "nodes": {"n": {"allocations": ["one"]}},
+        }
         tree["nodes"]["n"]["peer"] = peer
         return tree
 
-    row = world.submit(here.node, here.root, version(here.node.peer_id))
-    updating.played(row)
+    row = world.submit_ensemble(here.node, here.root, version(here.node.peer_id))
+    updating.run_until_settled(row)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
-    updating.changed(row, version(there.peer_id))
+    updating.change_ensemble(row, version(there.peer_id))
     machine.passes(1)
-    updating.played(row)
-    bids_in(row)
-    updating.played(row)
+    updating.run_until_settled(row)
+    collect_bids(row)
+    updating.run_until_settled(row)
     update = row.updates.get()
     assert (update.state, "commit" in there.told) == (
         "undone",

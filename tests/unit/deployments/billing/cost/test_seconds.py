@@ -19,10 +19,15 @@ from deployments.billing.cost.selectors import sum_charges
 from deployments.billing.cost.services import meter, statements
 from deployments.models import Allocation, Charge, Statement
 from node.models import Peer
-from tests.support.examples import search_length, search_seed, tries_all
+from tests.support.examples import get_search_length, get_search_seed, is_full_run
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, Partner
-from tests.unit.deployments.played_site import CHANGING, reports, running, take_work
+from tests.unit.deployments.billing.cost.books import DAY, PartnerSite
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    deliver_report,
+    offer_capacity,
+    start_remote_deployment,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NAMES = ("one", "two")
@@ -80,7 +85,7 @@ class History:
             statements.close_billing_period(Peer.objects.get(did=self.lab.did), timezone.now())
         metered = meter.list_spans_to_report(self.guest.key, self.lab.did, len(NAMES))
         self.is_off_by(0)
-        reports(self.there, self.twin, self.there.report(self.twin.pk, Metered=metered))
+        deliver_report(self.there, self.twin, self.there.report(self.twin.pk, Metered=metered))
         self.is_off_by(wrong)
         while what != "report" and (claim := self.lab.claim()):
             self.signs(claim)
@@ -94,19 +99,19 @@ class History:
 
 @pytest.mark.timeout(900)
 def test_no_second_is_charged_twice_or_lost(machine, here, there):
-    tree = {name: world.allocation("service") for name in NAMES}
+    tree = {name: world.make_allocation("service") for name in NAMES}
     there.states = dict.fromkeys(NAMES, "running")
-    twin = running(here, there, allocations=tree, nodes={"n": {"allocations": list(NAMES)}})
-    take_work(here)
-    lab = Partner(here.node)
+    twin = start_remote_deployment(here, there, allocations=tree, nodes={"n": {"allocations": list(NAMES)}})
+    offer_capacity(here)
+    lab = PartnerSite(here.node)
     guest = lab.guest(*NAMES)
     guest.hold(*NAMES)
     Charge.objects.all().delete()
     assert Allocation.objects.count() == 4
     begin = machine.true
 
-    @seed(search_seed())
-    @settings(max_examples=search_length(500) if tries_all() else 25, deadline=None)
+    @seed(get_search_seed())
+    @settings(max_examples=get_search_length(500) if is_full_run() else 25, deadline=None)
     @given(st.lists(STEP, min_size=4, max_size=10))
     def check(steps):
         events = [event for step in steps for event in step]

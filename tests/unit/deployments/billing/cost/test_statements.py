@@ -33,8 +33,8 @@ from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import record_peer_seen
 from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, Partner, charged
-from tests.unit.node.other_site import Other
+from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, PartnerSite, make_charged_span
+from tests.unit.node.other_site import FakeSite
 
 pytestmark = pytest.mark.django_db
 MARCH = compute_month_span(to_epoch_second(BEGIN))
@@ -50,7 +50,7 @@ def refused(act, *args):
 def claim(lab, machine):
     """This site's claim for March: 2 EUR for `web`, and 3 EUR for `db`."""
     Charge.objects.bulk_create(
-        [charged(lab.did, BEGIN, 2 * HOUR), charged(lab.did, BEGIN, 3 * HOUR, name="db")]
+        [make_charged_span(lab.did, BEGIN, 2 * HOUR), make_charged_span(lab.did, BEGIN, 3 * HOUR, name="db")]
     )
     machine.goes_to(2027, 4, 1, 1)
     return lab.claim()
@@ -80,7 +80,7 @@ def month(node, **asked):
 
 
 def test_total_below_one_cent_is_unchanged_by_signing(lab, machine):
-    charged(lab.did, BEGIN, 7, "0.05").save()
+    make_charged_span(lab.did, BEGIN, 7, "0.05").save()
     machine.goes_to(2027, 4, 1, 1)
     (before,) = month(lab.node).sites
     lab.signs(lab.claim())
@@ -91,7 +91,7 @@ def test_total_below_one_cent_is_unchanged_by_signing(lab, machine):
 
 
 def test_both_sites_sign_the_monthly_statement_after_the_month_ends(lab, machine):
-    charged(lab.did, BEGIN, 30 * DAY, "0.10").save()
+    make_charged_span(lab.did, BEGIN, 30 * DAY, "0.10").save()
     machine.goes_to(2027, 3, 31, 23, 59)
     assert lab.claim() is None
     machine.goes_to(2027, 4, 1, 0, 2)
@@ -119,7 +119,7 @@ def test_disputed_lines_are_shown_and_the_smaller_amount_applies(node, lab, clai
 
 def test_requestor_signs_no_more_than_it_metered_itself(lab, machine):
     for name, hours in (("web", 2), ("forgotten", 5)):
-        charged(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="alice").save()
+        make_charged_span(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="alice").save()
     machine.goes_to(2027, 4, 1, 1)
     lab.sends(claimed(lab, web=3, invented=100))
     row = Statement.objects.get()
@@ -131,7 +131,9 @@ def test_requestor_signs_no_more_than_it_metered_itself(lab, machine):
 
 def test_a_requestor_waits_for_the_end_of_the_period_and_for_its_reports(node, lab, machine):
     assert refused(lab.sends, claimed(lab, web=1)).code == "statement_early"
-    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    )
     Part.objects.create(deployment=deployment, site=lab.did, epoch=1, heard_at=timezone.now())
     machine.goes_to(2027, 4, 1, 1)
     assert refused(lab.sends, claimed(lab, web=1)).code == "statement_early"
@@ -157,7 +159,7 @@ def test_provider_waits_for_usage_data_up_to_the_period_end(lab, machine):
 
 
 def test_no_statement_is_created_while_no_site_has_confirmed_the_clock(lab, machine):
-    charged(lab.did, BEGIN, HOUR).save()
+    make_charged_span(lab.did, BEGIN, HOUR).save()
     lab.is_heard()
     machine.is_off_by(100 * DAY)
     statements.issue_due_statements(timezone.now())
@@ -165,7 +167,7 @@ def test_no_statement_is_created_while_no_site_has_confirmed_the_clock(lab, mach
 
 
 def test_a_site_of_an_earlier_release_gets_no_statement(lab, machine):
-    charged(lab.did, BEGIN, HOUR).save()
+    make_charged_span(lab.did, BEGIN, HOUR).save()
     Peer.objects.update(version="0.2.0")
     machine.passes(40 * DAY)
     assert lab.claim() is None
@@ -216,7 +218,7 @@ def test_replayed_statement_is_refused_as_replayed(node, lab, machine):
     lab.sends(signed)
     for paper in (first, claimed(lab, web=2), claimed(lab, MARCH._replace(start=MARCH.end - DAY), web=1)):
         assert refused(lab.sends, paper).code == "statement_replayed"
-    assert refused(Partner(node, Other(name="third")).sends, signed).code == "statement_replayed"
+    assert refused(PartnerSite(node, FakeSite(name="third")).sends, signed).code == "statement_replayed"
     assert Statement.objects.get().paper == signed
 
 
@@ -291,7 +293,7 @@ def test_the_largest_statement_fits_into_a_message(lab, machine):
 
 
 def test_statement_is_still_created_after_the_clock_was_set_back(lab, machine):
-    charged(lab.did, BEGIN, HOUR).save()
+    make_charged_span(lab.did, BEGIN, HOUR).save()
     for wrong in (400 * DAY, 30 * DAY):
         machine.is_off_by(wrong)
         record_peer_seen(Peer.objects.get())

@@ -24,8 +24,8 @@ from deployments.billing.usage.rules import (
 )
 from deployments.billing.usage.selectors import list_usage
 from deployments.billing.usage.services import roll_up_usage
-from tests.unit.deployments.billing.usage.test_usage import BEGAN, running
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.billing.usage.test_usage import BEGAN, create_sampled_workload
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 NOW = datetime(2026, 3, 30, 10, 30, tzinfo=UTC)
@@ -95,8 +95,8 @@ def test_chart_columns_stay_in_bounds_and_include_every_user(seed: int) -> None:
 
 
 @pytest.mark.django_db
-def test_chart_days_use_the_time_zone_of_the_viewer(site: Site) -> None:
-    running(site, site.alice)
+def test_chart_days_use_the_time_zone_of_the_viewer(site: BehaviorSite) -> None:
+    create_sampled_workload(site, site.alice)
     now, zone = BEGAN + timedelta(minutes=90), ZoneInfo("Pacific/Pago_Pago")  # its day begins at 11:00 UTC
     for _ in ("from samples", "from stored hours"):
         (line,) = list_usage(site.alice, By.PERSON, Period.WEEK, now, zone=zone)

@@ -16,7 +16,7 @@ from deployments.models import Allocation, AllocationAttempt, AllocationSample, 
 from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -24,9 +24,9 @@ BEGAN = datetime(2026, 5, 4, 10, 30, tzinfo=UTC)
 GIB = 1 << 30
 
 
-def running(site: Site, who: Identity, minutes: int = 90) -> Allocation:
+def create_sampled_workload(site: BehaviorSite, who: Identity, minutes: int = 90) -> Allocation:
     """A workload that has used one core and 1 GiB of memory since BEGAN, with a sample each minute."""
-    made = world.submit(site.node, who, world.ensemble({"one": world.allocation()})).pk
+    made = world.submit_ensemble(site.node, who, world.make_ensemble({"one": world.make_allocation()})).pk
     deployment_advance(made)
     row = Allocation.objects.get(deployment=made)
     assert world.started(row)
@@ -48,8 +48,8 @@ def cpu_s(lines) -> list[int]:
     return [round(line.amounts.cpu_ms / 1_000) for line in lines]
 
 
-def test_full_hours_are_stored_once_and_the_current_hour_is_computed_on_request(site: Site) -> None:
-    running(site, site.alice)
+def test_full_hours_are_stored_once_and_the_current_hour_is_computed_on_request(site: BehaviorSite) -> None:
+    create_sampled_workload(site, site.alice)
     now = BEGAN + timedelta(minutes=90)
     assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, now)) == [89 * 60]
     for _ in range(2):
@@ -64,16 +64,16 @@ def test_full_hours_are_stored_once_and_the_current_hour_is_computed_on_request(
     assert list_usage(site.alice, By.PERSON, Period.DAY, now + timedelta(days=3)) == []
 
 
-def test_first_sample_after_an_hour_boundary_counts_from_the_instance_start(site: Site) -> None:
-    row, hour = running(site, site.alice), BEGAN + timedelta(minutes=30)
+def test_first_sample_after_an_hour_boundary_counts_from_the_instance_start(site: BehaviorSite) -> None:
+    row, hour = create_sampled_workload(site, site.alice), BEGAN + timedelta(minutes=30)
     AllocationAttempt.objects.filter(allocation=row).update(started_at=hour - timedelta(seconds=5))
     AllocationSample.objects.filter(at__lt=hour).delete()
     assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, hour + timedelta(minutes=60))) == [89 * 60]
 
 
-def test_usage_of_a_deleted_deployment_is_kept(site: Site) -> None:
-    row = running(site, site.alice)
-    assert world.ended(row, "completed")
+def test_usage_of_a_deleted_deployment_is_kept(site: BehaviorSite) -> None:
+    row = create_sampled_workload(site, site.alice)
+    assert world.report_ended(row, "completed")
     deployment_advance(row.deployment_id)
     AllocationAttempt.objects.filter(allocation=row).update(ended_at=BEGAN + timedelta(minutes=90))
     now = BEGAN + timedelta(minutes=100)
@@ -87,9 +87,9 @@ def test_usage_of_a_deleted_deployment_is_kept(site: Site) -> None:
     assert cpu_s(list_usage(site.alice, By.DEPLOYMENT, Period.DAY, now)) == [89 * 60]
 
 
-def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Site) -> None:
-    running(site, site.alice)
-    running(site, site.bob, minutes=31)
+def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: BehaviorSite) -> None:
+    create_sampled_workload(site, site.alice)
+    create_sampled_workload(site, site.bob, minutes=31)
     now = BEGAN + timedelta(minutes=90)
     assert cpu_s(list_usage(site.alice, By.PERSON, Period.WEEK, now)) == [89 * 60]
     assert cpu_s(list_usage(site.admin, By.DEPLOYMENT, Period.WEEK, now)) == [89 * 60, 30 * 60]
@@ -99,11 +99,11 @@ def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Sit
         assert answer.wire()["Total"] == lines
 
 
-def test_jobs_of_other_sites_get_separate_usage_rows(site: Site) -> None:
+def test_jobs_of_other_sites_get_separate_usage_rows(site: BehaviorSite) -> None:
     lab = ensure_peer_identity("did:key:zLab", lambda _: "lab")
-    running(site, lab)
+    create_sampled_workload(site, lab)
     for who in (site.alice, site.bob):
-        running(site, who, minutes=11)
+        create_sampled_workload(site, who, minutes=11)
     now = BEGAN + timedelta(minutes=90)
     for _ in ("from samples", "from stored hours"):
         lines = list_usage(site.admin, By.SITE, Period.DAY, now, node=site.node)

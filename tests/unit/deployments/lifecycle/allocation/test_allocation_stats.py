@@ -41,8 +41,8 @@ class Site:
         return invoke(identity=who, path=path, payload=payload, source="rest", node=self.node).wire()
 
     def running(self, who: Identity, name: str = "first") -> Allocation:
-        tree = world.ensemble({"one": world.allocation("service")}, metadata={"name": name})
-        deployment = world.submit(self.node, who, tree)
+        tree = world.make_ensemble({"one": world.make_allocation("service")}, metadata={"name": name})
+        deployment = world.submit_ensemble(self.node, who, tree)
         deployment_advance(deployment.pk)
         allocation = deployment.allocations.get()
         assert world.started(allocation)

@@ -23,11 +23,11 @@ CHECK = {"type": "command", "exec": ["true"]}
 @pytest.fixture
 def row() -> Allocation:
     node = world.make_node()
-    tree = world.ensemble(
-        {"one": world.allocation("task", max_runtime="1h", executor="docker", execution=DOCKER)}
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("task", max_runtime="1h", executor="docker", execution=DOCKER)}
     )
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
-    deployment = world.submit(node, world.make_owner(), tree)
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 

@@ -21,8 +21,8 @@ from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from tests.support import reports
 from tests.unit.deployments import world
-from tests.unit.deployments.engine.test_updating import Shop
-from tests.unit.deployments.updating import service
+from tests.unit.deployments.engine.test_updating import UpdatingDeployment
+from tests.unit.deployments.updating import make_service
 
 CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
 
@@ -30,12 +30,12 @@ CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
 def cluster() -> Deployment:
     """Return a deployment whose `db` has started, and needs `setup` to get healthy."""
     tree = {
-        "db": world.allocation("service", healthcheck=CHECK),
-        "setup": world.allocation("service", wait_for={"db": "started"}),
-        "web": world.allocation("service", wait_for={"db": "healthy"}),
-        "proxy": world.allocation("service", wait_for={"web": "started"}),
+        "db": world.make_allocation("service", healthcheck=CHECK),
+        "setup": world.make_allocation("service", wait_for={"db": "started"}),
+        "web": world.make_allocation("service", wait_for={"db": "healthy"}),
+        "proxy": world.make_allocation("service", wait_for={"web": "started"}),
     }
-    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(tree))
+    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), world.make_ensemble(tree))
     assert started(deployment) == {"db"}
     return deployment
 
@@ -55,7 +55,7 @@ def running() -> Deployment:
 
 
 def due(deployment: Deployment) -> set[str]:
-    return {row.name for row in deployment.allocations.all() if reports.due(row.pk)}
+    return {row.name for row in deployment.allocations.all() if reports.get_due_instance(row.pk)}
 
 
 @pytest.mark.django_db
@@ -71,7 +71,7 @@ def test_each_allocation_starts_when_its_own_condition_holds() -> None:
 def test_dependency_conditions_still_apply_after_an_engine_restart() -> None:
     deployment = running()
     for row in deployment.allocations.all():
-        world.ended(row, "engine_restarted", 255)
+        world.report_ended(row, "engine_restarted", 255)
     assert due(deployment) == {"db"}
     world.started(deployment.allocations.get(name="db"))
     assert due(deployment) == {"setup"}
@@ -86,10 +86,10 @@ def test_allocation_stops_after_its_dependents() -> None:
     request_deployment_stop(deployment, "asked for")
     deployment_advance(deployment.pk)
     turns = []
-    while rows := [row for row in deployment.allocations.all() if reports.due(row.pk)]:
+    while rows := [row for row in deployment.allocations.all() if reports.get_due_instance(row.pk)]:
         turns.append({row.name for row in rows})
         for row in rows:
-            world.ended(row, "stopped")
+            world.report_ended(row, "stopped")
     assert turns == [{"setup", "proxy"}, {"web"}, {"db"}]
 
 
@@ -97,12 +97,12 @@ def test_allocation_stops_after_its_dependents() -> None:
 def test_update_starts_the_dependencies_of_a_successor_that_is_not_yet_healthy() -> None:
     def version(number: int) -> dict[str, dict[str, Any]]:
         return {
-            "db": service(number, healthcheck=CHECK if number > 1 else None),
-            "setup": service(number, wait_for={"db": "started"}),
-            "web": service(number, wait_for={"db": "healthy"}),
+            "db": make_service(number, healthcheck=CHECK if number > 1 else None),
+            "setup": make_service(number, wait_for={"db": "started"}),
+            "web": make_service(number, wait_for={"db": "healthy"}),
         }
 
-    shop = Shop(**version(1))
+    shop = UpdatingDeployment(**version(1))
     shop.apply(**version(2))
     assert shop.running() == "db:1 db:2 setup:1 setup:2 web:1"
 
@@ -131,7 +131,9 @@ def test_one_off_command_requires_only_the_conditions_of_its_service() -> None:
     ],
 )
 def test_invalid_condition_is_reported_with_its_path(given: object, path: str, said: str) -> None:
-    tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation(wait_for=given)})
+    tree = world.make_ensemble(
+        {"db": world.make_allocation("service"), "web": world.make_allocation(wait_for=given)}
+    )
     (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, said in error.message) == (f"allocations.web.{path}", True), error
 
@@ -170,7 +172,9 @@ def test_earlier_release_is_asked_to_bid_unless_it_would_wait_longer(
 
 def test_changing_only_a_wait_condition_replaces_no_instance() -> None:
     def hash_with(**more: Any) -> str:
-        tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation("service", **more)})
+        tree = world.make_ensemble(
+            {"db": world.make_allocation("service"), "web": world.make_allocation("service", **more)}
+        )
         return build_desired_allocations(world.parse_or_refuse(tree)[0])["web"].hash
 
     assert hash_with(depends_on=["db"]) == hash_with(wait_for={"db": "started"})

@@ -23,7 +23,7 @@ from node.capability.rules import preferences
 from node.models import Allowance, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, updating, world
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -36,7 +36,9 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def tree(**options: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "x:1"} | options
-    return world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+    return world.make_ensemble(
+        {"web": world.make_allocation("service", executor="docker", execution=execution)}
+    )
 
 
 def tightened(node: Node) -> Node:
@@ -46,7 +48,7 @@ def tightened(node: Node) -> Node:
 
 
 def placed(node: Node, owner: Identity) -> Deployment:
-    deployment = world.submit(node, owner, tree())
+    deployment = world.submit_ensemble(node, owner, tree())
     deployment_advance(deployment.pk)
     return Deployment.objects.get(pk=deployment.pk)
 
@@ -100,15 +102,15 @@ def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
 def test_deployment_from_an_earlier_release_keeps_tight_rights_until_its_next_version() -> None:
     node = world.make_node()
     deployment = placed(node, world.make_owner())
-    updating.played(deployment)
+    updating.run_until_settled(deployment)
     Allocation.objects.update(rights=ContainerRights.EARLIER)
     assert not starts_with_default(deployment)
     deployment.refresh_from_db()
     deployment.attempt += 1  # a round that replaces a lost instance
     assert assign_container_rights(deployment, [node]) == {node: ContainerRights.EARLIER}
     deployment.refresh_from_db()
-    updating.changed(deployment, tree(image="x:2"))
-    updating.played(deployment)
+    updating.change_ensemble(deployment, tree(image="x:2"))
+    updating.run_until_settled(deployment)
     assert starts_with_default(deployment)
 
 
@@ -127,13 +129,13 @@ def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("promised", [False, True])
 def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
-    here: House, there: played_site.Provider, promised: bool
+    here: LocalSite, there: played_site.FakeProvider, promised: bool
 ) -> None:
     there.default_rights = promised
     assert MAY_BE_TIGHT in list_submission_warnings(here.root, parse_submitted_file(tree()))
     planned = plan_placement(owner=here.root, node=here.node, ensemble=tree()).warnings
     deployment = placed(here.node, here.root)
-    played_site.bids_in(deployment)
+    played_site.collect_bids(deployment)
     deployment.refresh_from_db()
     assert deployment.allocations.get().node.site
     assert list_placement_warnings(deployment) == planned

@@ -67,7 +67,7 @@ def test_idle_gpu_holder_is_stopped_only_after_a_notice_announced_it() -> None:
     assert due(IdleGpuNotice(early, in_use=True)) is IdleGpuAction.WARN
 
 
-def samples(row: Allocation, now: datetime, load: float) -> None:
+def replace_gpu_samples(row: Allocation, now: datetime, load: float) -> None:
     """Replace the samples by those of 70 minutes with one load."""
     row.samples.all().delete()
     gpus = [{"index": 0, "model": "NVIDIA A10", "busy_percent": load}]
@@ -80,8 +80,8 @@ def samples(row: Allocation, now: datetime, load: float) -> None:
 @pytest.mark.django_db
 def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None:
     node = world.make_node()
-    tree = world.ensemble({"a": world.allocation("service")})
-    deployment = world.submit(node, world.make_owner(), tree)
+    tree = world.make_ensemble({"a": world.make_allocation("service")})
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     assert world.started(row)
@@ -94,9 +94,9 @@ def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None
             DeploymentEvent.objects.filter(kind="notice").order_by("pk").values_list("text", flat=True)
         )
 
-    samples(row, now, 80.0)
+    replace_gpu_samples(row, now, 80.0)
     assert (check_idle_gpus(node, now), notices()) == ([], [])
-    samples(row, now, 0.0)
+    replace_gpu_samples(row, now, 0.0)
     assert check_idle_gpus(node, now) == check_idle_gpus(node, now) == []
     (first,) = notices()
     assert "here.a holds GPU 0 and has not used it for 1 h" in first and "./dms stop" in first
@@ -105,16 +105,16 @@ def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None
     assert check_idle_gpus(node, now) == []
     assert "lets it end in 2 h unless it computes by then" in notices()[-1]
     later = now + timedelta(hours=2, minutes=1)
-    samples(row, later, 50.0)
+    replace_gpu_samples(row, later, 50.0)
     assert check_idle_gpus(node, later) == []
     assert notices()[-1] == "here.a uses its GPUs again"
 
-    samples(row, later, 0.0)
+    replace_gpu_samples(row, later, 0.0)
     assert check_idle_gpus(node, later) == []
     assert len(notices()) == 4
     # The notice was written now, so two hours later it is over.
     end = timezone.now() + timedelta(hours=2, minutes=1)
-    samples(row, end, 0.0)
+    replace_gpu_samples(row, end, 0.0)
     ((executor, execution_id, reason),) = check_idle_gpus(node, end)
     assert (executor, execution_id) == ("process", row.execution_id)
     assert reason == "it left its GPUs idle, and the notice of 2 h is over"

@@ -18,7 +18,7 @@ from deployments.lifecycle.allocation.services.health import (
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.model import HealthcheckSpec
-from tests.support.reports import allocation_started
+from tests.support.reports import report_started
 from tests.unit.deployments import world
 
 CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "keep"}
@@ -43,7 +43,7 @@ def test_own_health_check_takes_precedence_over_that_of_the_image(
 
 
 def begun(**tree: Any) -> Deployment:
-    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(tree))
+    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), world.make_ensemble(tree))
     deployment_advance(deployment.pk)
     return deployment
 
@@ -52,7 +52,7 @@ def start(deployment: Deployment, name: str, check: dict[str, Any] | None = None
     """Report that an allocation runs, whose image has this check."""
     rows = Allocation.objects.select_related("deployment", "owner", "node__identity")
     row = rows.get(deployment=deployment, name=name)
-    assert allocation_started(row, priv_addr="", started_at=timezone.now(), image_check=check)
+    assert report_started(row, priv_addr="", started_at=timezone.now(), image_check=check)
 
 
 def tell(deployment: Deployment, name: str, state: str) -> str:
@@ -65,7 +65,9 @@ def tell(deployment: Deployment, name: str, state: str) -> str:
 
 @pytest.mark.django_db
 def test_dependents_and_running_status_wait_for_the_image_health_check() -> None:
-    deployment = begun(db=world.allocation("service"), web=world.allocation("service", depends_on=["db"]))
+    deployment = begun(
+        db=world.make_allocation("service"), web=world.make_allocation("service", depends_on=["db"])
+    )
     start(deployment, "db", CHECK)
     row = deployment.allocations.get(name="db")
     assert (row.health, load_health_check_specs([row.pk])) == (
@@ -84,9 +86,9 @@ def test_dependents_and_running_status_wait_for_the_image_health_check() -> None
 @pytest.mark.django_db
 def test_image_check_without_dependents_delays_nothing() -> None:
     deployment = begun(
-        db=world.allocation("service"),
-        slow=world.allocation("service"),
-        web=world.allocation("service", depends_on=["db"]),
+        db=world.make_allocation("service"),
+        slow=world.make_allocation("service"),
+        web=world.make_allocation("service", depends_on=["db"]),
     )
     start(deployment, "db")
     start(deployment, "slow", CHECK)
@@ -101,7 +103,7 @@ def test_image_check_without_dependents_delays_nothing() -> None:
 
 @pytest.mark.django_db
 def test_deadline_does_not_fail_a_deployment_that_waits_for_an_image_check() -> None:
-    deployment = begun(slow=world.allocation("service"))
+    deployment = begun(slow=world.make_allocation("service"))
     start(deployment, "slow", CHECK)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Deployment.objects.update(deadline_at=timezone.now() - timedelta(seconds=1))
@@ -110,6 +112,6 @@ def test_deadline_does_not_fail_a_deployment_that_waits_for_an_image_check() -> 
 
 @pytest.mark.django_db
 def test_task_ignores_the_health_check_of_its_image() -> None:
-    deployment = begun(job=world.allocation("task"))
+    deployment = begun(job=world.make_allocation("task"))
     start(deployment, "job", CHECK)
     assert deployment.allocations.get().health == ""

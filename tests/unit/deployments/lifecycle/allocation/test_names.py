@@ -152,14 +152,16 @@ def test_node_is_woken_when_a_successor_becomes_healthy_or_unhealthy(
 ):
     check = {"type": "tcp", "port": 80}
     node = world.make_node()
-    deployment = world.submit(
-        node, world.make_owner(), updating.tree(web=updating.service(healthcheck=check))
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), updating.make_service_ensemble(web=updating.make_service(healthcheck=check))
     )
-    updating.played(deployment)
+    updating.run_until_settled(deployment)
     deployment.instances.update(health="healthy")
     deployment_advance(deployment.pk)
-    updating.changed(deployment, updating.tree(web=updating.service(2, healthcheck=check)))
-    updating.played(deployment)
+    updating.change_ensemble(
+        deployment, updating.make_service_ensemble(web=updating.make_service(2, healthcheck=check))
+    )
+    updating.run_until_settled(deployment)
     successor = deployment.instances.filter(current=False)
     successor.update(up_at=None)
     (checked,) = (

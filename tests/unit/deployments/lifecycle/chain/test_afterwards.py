@@ -12,34 +12,36 @@ from django.conf import settings
 from deployments.models import Deployment
 from deployments.operations.chain_release import advance_waiting_work
 from deployments.placement.quota.services import set_quota
-from tests.support.packed import packed
+from tests.support.packed import store_bundle
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import scene, service
-from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, nightly
+from tests.unit.deployments.operations.change.conftest import make_service, scene
+from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, make_nightly_ensemble
 from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["_travelling", "clock", "scene"]
-PREPARE = world.ensemble({"job": service(more={"results": ["/out"]}) | {"type": "task"}})
+PREPARE = world.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}
 
 
-def web(image="web:1", **params):
-    return world.ensemble({"web": service(image, **params)})
+def make_web_ensemble(image="web:1", **params):
+    return world.make_ensemble({"web": make_service(image, **params)})
 
 
-def store(scene):
+def get_bundle_store(scene):
     return BundleStore.for_owner(settings.DMS_HOME.root, scene.alice.did)
 
 
-def submit(scene, name, tree, *after):
+def submit_after(scene, name, tree, *after):
     return scene.ask("new", Name=name, Ensemble=tree, After=list(after))["EnsembleID"]
 
 
-def follow(scene, key):
+def advance_chain(scene, key):
     scene.key = key
-    advance_waiting_work(key, lambda allocation: False, lambda owner, sources: packed(store(scene), "made"))
+    advance_waiting_work(
+        key, lambda allocation: False, lambda owner, sources: store_bundle(get_bundle_store(scene), "made")
+    )
     scene.work()
 
 
@@ -48,34 +50,34 @@ def running(scene):
 
 
 def has_results(scene):
-    return [(file.path, store(scene).has_bundle(file.bundle)) for file in running(scene).workload.files] == [
-        ("/in", True)
-    ]
+    return [
+        (file.path, get_bundle_store(scene).has_bundle(file.bundle)) for file in running(scene).workload.files
+    ] == [("/in", True)]
 
 
 @pytest.fixture
 def waited(scene):
-    follow(scene, submit(scene, "prepare", PREPARE))
-    follow(scene, submit(scene, "web", web(), RESULTS))
+    advance_chain(scene, submit_after(scene, "prepare", PREPARE))
+    advance_chain(scene, submit_after(scene, "web", make_web_ensemble(), RESULTS))
     return scene
 
 
 def test_applying_the_same_file_creates_no_version(waited):
     before = waited.history()
-    waited.apply(web())
+    waited.apply(make_web_ensemble())
     assert waited.history() == before
 
 
 def test_version_that_mounts_the_results_keeps_the_source_text(scene):
-    follow(scene, submit(scene, "prepare", PREPARE))
-    text = "# the shop\n" + yaml.safe_dump(web())
-    follow(scene, submit(scene, "web", text, RESULTS))
+    advance_chain(scene, submit_after(scene, "prepare", PREPARE))
+    text = "# the shop\n" + yaml.safe_dump(make_web_ensemble())
+    advance_chain(scene, submit_after(scene, "web", text, RESULTS))
     assert has_results(scene)
     assert scene.row.version.source == text
 
 
 def test_an_update_and_a_rollback_keep_the_results(waited):
-    waited.apply(web("web:2"))
+    waited.apply(make_web_ensemble("web:2"))
     waited.work()
     assert (running(waited).workload.image, has_results(waited)) == ("web:2", True)
     waited.ask("update/rollback", ID=waited.key)
@@ -84,22 +86,22 @@ def test_an_update_and_a_rollback_keep_the_results(waited):
 
 
 def test_update_may_replace_the_results_mount(waited):
-    waited.apply(web(more={"volumes": ["mine:/in"]}))
+    waited.apply(make_web_ensemble(more={"volumes": ["mine:/in"]}))
     waited.work()
     assert running(waited).workload.files == ()
 
 
 def test_update_is_refused_with_a_hint_when_the_results_are_gone(waited):
-    shutil.rmtree(store(waited).root)
-    refusal = waited.refusal("update", EnsembleID=waited.key, Ensemble=web("web:2"))
+    shutil.rmtree(get_bundle_store(waited).root)
+    refusal = waited.refusal("update", EnsembleID=waited.key, Ensemble=make_web_ensemble("web:2"))
     assert "--after prepare:/in" in refusal.hint
 
 
 def test_quota_counts_minimum_replicas_of_a_job_that_waited(scene):
     set_quota(scene.alice, {"cpu_centicores": 50})
-    follow(scene, submit(scene, "prepare", PREPARE))
-    by_load = web(more={"autoscale": {"max": 4, "requests": 2}})
-    follow(scene, submit(scene, "web", by_load, {"Name": "prepare"}))
+    advance_chain(scene, submit_after(scene, "prepare", PREPARE))
+    by_load = make_web_ensemble(more={"autoscale": {"max": 4, "requests": 2}})
+    advance_chain(scene, submit_after(scene, "web", by_load, {"Name": "prepare"}))
     assert scene.row.status == "Running"
 
 
@@ -111,12 +113,12 @@ def test_a_move_keeps_the_results(waited):
 
 
 def test_results_missing_after_a_restore_are_collected_again(scene):
-    follow(scene, submit(scene, "prepare", PREPARE))
-    slow = submit(scene, "slow", PREPARE)
-    follow(scene, waiter := submit(scene, "web", web(), RESULTS, {"Name": "slow"}))
-    shutil.rmtree(store(scene).root)
-    follow(scene, slow)
-    follow(scene, waiter)
+    advance_chain(scene, submit_after(scene, "prepare", PREPARE))
+    slow = submit_after(scene, "slow", PREPARE)
+    advance_chain(scene, waiter := submit_after(scene, "web", make_web_ensemble(), RESULTS, {"Name": "slow"}))
+    shutil.rmtree(get_bundle_store(scene).root)
+    advance_chain(scene, slow)
+    advance_chain(scene, waiter)
     assert has_results(scene)
 
 
@@ -125,16 +127,20 @@ def test_schedule_name_as_predecessor_means_its_latest_run(clock):
     clock.at(timedelta(hours=1))
     clock.at(timedelta(hours=1), work=False)
     latest = Deployment.objects.latest("created_at")
-    follow(clock.scene, waiter := submit(clock.scene, "web", web(), {"Name": "nightly"}))
+    advance_chain(
+        clock.scene, waiter := submit_after(clock.scene, "web", make_web_ensemble(), {"Name": "nightly"})
+    )
     assert clock.scene.row.awaits
-    follow(clock.scene, latest.pk)
-    follow(clock.scene, waiter)
+    advance_chain(clock.scene, latest.pk)
+    advance_chain(clock.scene, waiter)
     assert clock.scene.row.status == "Running"
 
 
 def test_scheduled_ensemble_cannot_have_predecessors(scene):
-    submit(scene, "prepare", PREPARE)
+    submit_after(scene, "prepare", PREPARE)
     assert (
         "schedule"
-        in scene.refusal("new", Ensemble=nightly(schedule="0 * * * *"), After=[RESULTS]).detail_with_hint
+        in scene.refusal(
+            "new", Ensemble=make_nightly_ensemble(schedule="0 * * * *"), After=[RESULTS]
+        ).detail_with_hint
     )

@@ -6,7 +6,7 @@ import pytest
 
 from deployments.models import Deployment
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.chain.test_afterwards import submit
+from tests.unit.deployments.lifecycle.chain.test_afterwards import submit_after
 from tests.unit.deployments.lifecycle.chain.test_current_results import advance, make_job
 from tests.unit.deployments.operations.change.conftest import scene
 
@@ -30,8 +30,8 @@ def read_stored_texts(key):
 @pytest.mark.parametrize("image", ["job:1", "failing"])
 @pytest.mark.parametrize("is_shared_first", [True, False])
 def test_a_private_predecessor_is_not_named(scene, share, image, is_shared_first):
-    first = submit(scene, SECRET, make_job(image))
-    second = submit(scene, "train", make_job(), {"Name": SECRET})
+    first = submit_after(scene, SECRET, make_job(image))
+    second = submit_after(scene, "train", make_job(), {"Name": SECRET})
     if is_shared_first:
         share(second)
         assert Deployment.objects.get(pk=second).reason == "it waits until other work has succeeded"
@@ -45,8 +45,8 @@ def test_a_private_predecessor_is_not_named(scene, share, image, is_shared_first
 
 
 def test_predecessor_shared_with_the_same_readers_is_named_in_the_reason(scene, share):
-    first = submit(scene, SECRET, make_job("failing"))
-    second = submit(scene, "train", make_job(), {"Name": SECRET})
+    first = submit_after(scene, SECRET, make_job("failing"))
+    second = submit_after(scene, "train", make_job(), {"Name": SECRET})
     share(first)
     share(second)
     advance(scene, first)

@@ -17,8 +17,13 @@ from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.chain.test_afterwards import RESULTS, store, submit, web
-from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.lifecycle.chain.test_afterwards import (
+    RESULTS,
+    get_bundle_store,
+    make_web_ensemble,
+    submit_after,
+)
+from tests.unit.deployments.operations.change.conftest import make_service, scene
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.files.result_bundles import bundle_results
 from workers.streams.log import storage
@@ -29,7 +34,9 @@ __all__ = ["scene"]
 
 
 def make_job(image="job:1", **params):
-    return world.ensemble({"job": service(image, more={"results": ["/out"]}, **params) | {"type": "task"}})
+    return world.make_ensemble(
+        {"job": make_service(image, more={"results": ["/out"]}, **params) | {"type": "task"}}
+    )
 
 
 def advance(scene, key, gather=bundle_results):
@@ -51,7 +58,7 @@ def finish(scene, key, content, *left_out):
 
 
 def prepare(scene, content, image="job:1"):
-    return finish(scene, submit(scene, "prepare", make_job(image)), content)
+    return finish(scene, submit_after(scene, "prepare", make_job(image)), content)
 
 
 def rerun(scene, key, content):
@@ -65,12 +72,12 @@ def read_input(scene, key):
     allocation = deployment.allocations.get()
     assert allocation.desired == "run" and allocation.started_at, deployment.reason
     [mount] = allocation.workload.files
-    return store(scene).file(mount.bundle, "out", 100).decode()
+    return get_bundle_store(scene).file(mount.bundle, "out", 100).decode()
 
 
 def run_chain(scene, dependent=None):
     first = prepare(scene, "old")
-    second = submit(scene, "train", dependent or make_job(), RESULTS)
+    second = submit_after(scene, "train", dependent or make_job(), RESULTS)
     assert read_input(scene, second) == "old"
     return first, second
 
@@ -134,13 +141,13 @@ def test_job_keeps_its_results_if_the_predecessor_is_deleted(scene):
 
 def test_start_copies_results_again_that_the_site_has_dropped(scene):
     _, second = run_chain(scene)
-    shutil.rmtree(store(scene).root)
+    shutil.rmtree(get_bundle_store(scene).root)
     scene.ask("start", ID=second)
     assert read_input(scene, second) == "old"
 
 
 def test_predecessor_given_by_id_is_not_replaced_by_one_of_the_same_name(scene):
-    second = submit(scene, "train", make_job(), RESULTS | {"Name": prepare(scene, "meant")})
+    second = submit_after(scene, "train", make_job(), RESULTS | {"Name": prepare(scene, "meant")})
     advance(scene, second)
     prepare(scene, "other")
     scene.ask("start", ID=second)
@@ -149,8 +156,8 @@ def test_predecessor_given_by_id_is_not_replaced_by_one_of_the_same_name(scene):
 
 @pytest.mark.parametrize("deleted", [False, True])
 def test_only_a_replacement_by_the_same_owner_unblocks_the_job(scene, deleted):
-    first = submit(scene, "prepare", make_job("failing"))
-    second = submit(scene, "train", make_job(), RESULTS)
+    first = submit_after(scene, "prepare", make_job("failing"))
+    second = submit_after(scene, "train", make_job(), RESULTS)
     advance(scene, first)
     assert advance(scene, second).reason == "it cannot start: prepare has failed"
     if deleted:
@@ -164,8 +171,8 @@ def test_only_a_replacement_by_the_same_owner_unblocks_the_job(scene, deleted):
 
 
 def test_waiting_job_follows_a_replaced_predecessor(scene):
-    first = submit(scene, "prepare", make_job())
-    second = submit(scene, "train", make_job(), RESULTS)
+    first = submit_after(scene, "prepare", make_job())
+    second = submit_after(scene, "train", make_job(), RESULTS)
     scene.ask("shutdown", ID=first)
     advance(scene, first)
     prepare(scene, "corrected")
@@ -174,13 +181,13 @@ def test_waiting_job_follows_a_replaced_predecessor(scene):
 
 def test_restart_that_would_create_a_dependency_cycle_is_refused(scene):
     _, second = run_chain(scene)
-    submit(scene, "prepare", make_job(), {"Name": "train"})
+    submit_after(scene, "prepare", make_job(), {"Name": "train"})
     assert scene.refusal("start", ID=second).code == "circle"
 
 
 def test_job_gets_new_results_if_a_predecessor_reruns_while_it_waits_for_another(scene):
-    first, slow = prepare(scene, "old"), submit(scene, "slow", make_job())
-    second = submit(scene, "train", make_job(), RESULTS, {"Name": "slow"})
+    first, slow = prepare(scene, "old"), submit_after(scene, "slow", make_job())
+    second = submit_after(scene, "train", make_job(), RESULTS, {"Name": "slow"})
     advance(scene, second)
     rerun(scene, first, "new")
     advance(scene, slow)
@@ -195,7 +202,7 @@ def test_job_gets_new_results_if_its_predecessor_reruns_during_the_copy(scene):
         rerun(scene, first, "new")
         return bundle
 
-    second = advance(scene, submit(scene, "train", make_job(), RESULTS), gather_slowly).pk
+    second = advance(scene, submit_after(scene, "train", make_job(), RESULTS), gather_slowly).pk
     assert read_input(scene, second) == "new"
 
 
@@ -207,7 +214,7 @@ def test_kept_container_is_not_replaced_for_new_results(scene):
 
 
 def test_service_keeps_earlier_results_and_records_that_on_the_timeline(scene):
-    first, second = run_chain(scene, web())
+    first, second = run_chain(scene, make_web_ensemble())
     scene.ask("shutdown", ID=second)
     advance(scene, second)
     rerun(scene, first, "new")
@@ -220,7 +227,7 @@ def test_retried_tasks_get_the_new_results_and_done_tasks_stay_done(scene):
     prepare(scene, "old")
     scene.ask("array/new", Name="sweep", Ensemble=make_job(), Indices="0-1", After=[RESULTS])
     run_array(scene).tasks.filter(index=1).update(state="failed")
-    failing = submit(scene, "prepare", make_job("failing"))
+    failing = submit_after(scene, "prepare", make_job("failing"))
     scene.ask("array/retry", ID="sweep")
     advance(scene, failing)
     assert run_array(scene).reason == "it cannot start: prepare has failed"
@@ -247,23 +254,27 @@ def test_array_with_a_deleted_task_has_incomplete_results(scene):
     scene.ask("array/new", Name="prepare", Ensemble=make_job(), Indices="0-1")
     run_array(scene).tasks.filter(index=1).update(deployment=None)
     assert (
-        "task 1 of prepare is deleted" in advance(scene, submit(scene, "train", make_job(), RESULTS)).reason
+        "task 1 of prepare is deleted"
+        in advance(scene, submit_after(scene, "train", make_job(), RESULTS)).reason
     )
 
 
 @pytest.mark.parametrize("image", ["job:1", "failing"])
 def test_truncated_results_fail_the_job(scene, image):
     finish(
-        scene, submit(scene, "prepare", make_job(image)), "half", "the node no longer keeps what is missing"
+        scene,
+        submit_after(scene, "prepare", make_job(image)),
+        "half",
+        "the node no longer keeps what is missing",
     )
-    second = submit(scene, "train", make_job(), RESULTS | {"AnyEnd": True})
+    second = submit_after(scene, "train", make_job(), RESULTS | {"AnyEnd": True})
     assert "does not have all results of prepare" in advance(scene, second).reason
 
 
 def test_job_fails_if_its_predecessor_has_written_none_of_its_results(scene):
-    allocation = advance(scene, submit(scene, "prepare", make_job())).allocations.get()
+    allocation = advance(scene, submit_after(scene, "prepare", make_job())).allocations.get()
     record_results(allocation, AttemptResults(0, ("",), sifted=True))
-    second = advance(scene, submit(scene, "train", make_job(), RESULTS))
+    second = advance(scene, submit_after(scene, "train", make_job(), RESULTS))
     assert second.reason == "it cannot start: prepare has written none of its results: /out"
     assert not second.allocations.exists()
 
@@ -272,4 +283,7 @@ def test_results_of_an_earlier_attempt_do_not_count(scene):
     first = prepare(scene, "old")
     scene.ask("start", ID=first)
     advance(scene, first)
-    assert "does not have all results" in advance(scene, submit(scene, "train", make_job(), RESULTS)).reason
+    assert (
+        "does not have all results"
+        in advance(scene, submit_after(scene, "train", make_job(), RESULTS)).reason
+    )

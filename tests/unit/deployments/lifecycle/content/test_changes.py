@@ -19,7 +19,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.issued_values import refresh_instance_secrets
-from tests.support.releases import V0_2, source_of
+from tests.support.releases import V0_2, get_release_source
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
 
@@ -213,7 +213,7 @@ def test_rollback_replaces_services_that_ran_another_image_under_the_same_tag(
 def test_deployment_from_release_0_2_is_not_replaced_until_it_changes(
     written: Project, tmp_path: Path
 ) -> None:
-    with tarfile.open(source_of(V0_2)) as source:
+    with tarfile.open(get_release_source(V0_2)) as source:
         source.extractall(tmp_path / "release")  # noqa: S202
     copies = 'worker:1\n    ports: ["20081:80"]\n    deploy: {replicas: 2}\n'
     written.write(compose_yaml=COMPOSE.replace("worker:1\n", copies))

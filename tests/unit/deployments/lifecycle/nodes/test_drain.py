@@ -41,7 +41,7 @@ def drain(node: Node, who: Identity, **payload: Any) -> dict[str, Any]:
 
 
 def running(node: Node, owner: Identity, kind: str) -> Deployment:
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation(kind)}))
+    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(kind)}))
     deployment_advance(deployment.pk)
     world.started(deployment.allocations.get())
     assert deployment_advance(deployment.pk) == states.RUNNING
@@ -53,7 +53,7 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     task = running(node, owner, "task")
     answer = drain(node, root, Reason="a new disk")
     assert (answer["Draining"], answer["Drained"], answer["Allocations"]) == (True, False, 1)
-    refused = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
+    refused = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
     assert deployment_advance(refused.pk) == states.FAILED
     refused.refresh_from_db()
     assert [reason["check"] for reason in refused.reasons] == ["draining"]
@@ -61,7 +61,7 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     handle_freed_resources(node)
     node.refresh_from_db()
     assert node.drained_at is None
-    world.ended(task.allocations.get(), "completed")
+    world.report_ended(task.allocations.get(), "completed")
     assert deployment_advance(task.pk) == states.COMPLETED
     handle_freed_resources(node)
     node.refresh_from_db()
@@ -70,7 +70,7 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     assert kinds == ["draining", "drained"]
     drain(node, root, Drain=False)
     assert (node.draining_at, node.drained_at, node.drain_reason) == (None, None, "")
-    again = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
+    again = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
     assert deployment_advance(again.pk) == states.PROVISIONING
 
 
@@ -102,7 +102,7 @@ def test_commit_of_an_earlier_bid_is_refused_once_the_node_drains(node, root) ->
 def _spec() -> Any:
     from deployments.spec.ensemble import parse_ensemble_document
 
-    tree = world.ensemble({"one": world.allocation()})
+    tree = world.make_ensemble({"one": world.make_allocation()})
     return parse_ensemble_document({"V1": tree}).require_ensemble().allocations["one"].resources
 
 

@@ -26,7 +26,7 @@ from node.status.metrics import render_prometheus_metrics
 from node.workers.services import mark_node_offline
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.nodes.test_pausing import deploy
-from tests.unit.deployments.updating import played
+from tests.unit.deployments.updating import run_until_settled
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
@@ -46,12 +46,12 @@ def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     return host, further
 
 
-def running_on(node: Node, host: Node) -> Deployment:
-    deployment = world.submit(
+def start_on_node(node: Node, host: Node) -> Deployment:
+    deployment = world.submit_ensemble(
         host,
         world.make_owner(),
-        world.ensemble(
-            {"one": world.allocation("service")},
+        world.make_ensemble(
+            {"one": world.make_allocation("service")},
             nodes={"here": {"allocations": ["one"], "peer": node.peer_id}},
         ),
     )
@@ -63,21 +63,21 @@ def running_on(node: Node, host: Node) -> Deployment:
     return deployment
 
 
-def end(host: Node, root: Identity, **payload: Any) -> dict[str, Any]:
+def remove_node(host: Node, root: Identity, **payload: Any) -> dict[str, Any]:
     return invoke(
         identity=root, path="/dms/node/workers/end", payload=payload, source="rest", node=host
     ).wire()
 
 
-def vanish(node: Node) -> None:
+def mark_lost(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
     assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
 def test_work_on_a_lost_node_keeps_running_status_and_gets_a_timeline_event(two: tuple[Node, Node]) -> None:
     host, further = two
-    deployment = running_on(further, host)
-    vanish(further)
+    deployment = start_on_node(further, host)
+    mark_lost(further)
     row = Allocation.objects.select_related("node").get(deployment=deployment)
     assert (row.status, row.standing) == ("running", "node lost")
     assert deployment_advance(deployment.pk) == states.RUNNING
@@ -93,7 +93,7 @@ def test_work_on_a_lost_node_keeps_running_status_and_gets_a_timeline_event(two:
 def test_online_machine_or_host_cannot_be_given_up(two: tuple[Node, Node], root: Identity) -> None:
     for name, code in ((two[1].name, "node_is_there"), (two[0].name, "own_site")):
         with pytest.raises(Refusal) as refused:
-            end(two[0], root, Node=name)
+            remove_node(two[0], root, Node=name)
         assert refused.value.code == code
     assert Onboarding.objects.count() == 2
 
@@ -102,13 +102,13 @@ def test_giving_up_a_machine_with_work_requires_force_and_lists_the_work(
     two: tuple[Node, Node], root: Identity
 ) -> None:
     host, further = two
-    deployment = running_on(further, host)
-    vanish(further)
+    deployment = start_on_node(further, host)
+    mark_lost(further)
     with pytest.raises(Refusal) as refused:
-        end(host, root, Node=further.name)
+        remove_node(host, root, Node=further.name)
     assert refused.value.code == "work_is_running"
     assert "here.one is node lost" in refused.value.reasons[0].message
-    assert end(host, root, Node=further.name, Force=True) == {"Node": further.name, "Allocations": 1}
+    assert remove_node(host, root, Node=further.name, Force=True) == {"Node": further.name, "Allocations": 1}
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert deployment.reason == f"its node {further.name} was given up"
@@ -123,19 +123,21 @@ def test_service_keeps_running_when_the_machine_of_its_standby_is_given_up(
 ) -> None:
     host, further = two
     nodes = {"here": {"allocations": ["one"], "peer": host.peer_id, "redundancy": 1}}
-    deployment = world.submit(host, root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
-    played(deployment)
+    deployment = world.submit_ensemble(
+        host, root, world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
+    )
+    run_until_settled(deployment)
     assert deployment.instances.get(spare=True).node == further
     mark_node_offline(further, timezone.now())
-    end(host, root, Node=further.name, Force=True)
+    remove_node(host, root, Node=further.name, Force=True)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert not Reservation.objects.filter(node=further).exists()
 
 
 def test_the_metrics_show_a_worker_node_with_its_work_and_its_loss(two: tuple[Node, Node]) -> None:
     host, further = two
-    cores = running_on(further, host).allocations.get().resources.cpu_centicores / 100
-    vanish(further)
+    cores = start_on_node(further, host).allocations.get().resources.cpu_centicores / 100
+    mark_lost(further)
     values = dict(line.rsplit(" ", 1) for line in render_prometheus_metrics().splitlines())
     offered, free = (
         float(values[f'dms_machine_cores{{node="{further.name}",state="{state}"}}'])
@@ -151,11 +153,11 @@ def test_stopped_project_starts_elsewhere_once_its_machine_is_given_up(two, root
     mark_node_draining(host, reason="", actor="", now=timezone.now())
     deployment = deploy(host)
     request_deployment_stop(deployment, "enough")
-    played(deployment)
+    run_until_settled(deployment)
     clear_node_draining(host, actor="")
-    vanish(further)
-    end(host, root, Node=further.name)
+    mark_lost(further)
+    remove_node(host, root, Node=further.name)
     start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
-    played(deployment)
+    run_until_settled(deployment)
     assert [instance.node for instance in deployment.instances.order_by("round")] == [further, host]
     assert deployment.status == states.RUNNING

@@ -70,7 +70,7 @@ def node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
 
 
 def running(node: Node, owner: Identity, kind: str = "service") -> Deployment:
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation(kind)}))
+    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(kind)}))
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
         assert world.started(row)
@@ -104,7 +104,7 @@ def test_guest_work_is_notified_then_stopped_and_placed_elsewhere(node: Node) ->
     assert (row.stopping, own.allocations.get().stopping) == (True, False)
     # It has the grace period of every stop. Nothing else happens before it has ended.
     assert (row.status, guest.bid_requests.count()) == ("running", 1)
-    world.ended(row, "stopped", None)
+    world.report_ended(row, "stopped", None)
     assert deployment_advance(guest.pk) == states.UPDATING
     assert guest.instances.get().status == "terminated"
     other = world.make_node()

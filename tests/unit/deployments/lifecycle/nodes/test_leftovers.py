@@ -19,9 +19,9 @@ pytestmark = pytest.mark.django_db
 
 
 def running(node: Node) -> Allocation:
-    tree = world.ensemble({"one": world.allocation("service")})
+    tree = world.make_ensemble({"one": world.make_allocation("service")})
     tree["nodes"]["here"]["peer"] = node.peer_id
-    deployment = world.submit(node, world.make_owner(), tree)
+    deployment = world.submit_ensemble(node, world.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     world.started(row)

@@ -22,7 +22,12 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, world
 from tests.unit.deployments.engine.conftest import check_predicted_facts
 from tests.unit.deployments.remote.test_changing_parts import release
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+)
 
 __all__ = ["check_predicted_facts", "release"]
 pytestmark = pytest.mark.slow
@@ -36,14 +41,16 @@ def node(monkeypatch, db):
 
 
 def make_workspace(version=1):
-    allocation = service(version)
+    allocation = make_service(version)
     allocation["execution"]["keep_container"] = True
     return allocation
 
 
 def deploy(node, ensemble=None):
-    deployment = world.submit(node, world.make_owner(), ensemble or tree(lab=make_workspace()))
-    played(deployment)
+    deployment = world.submit_ensemble(
+        node, world.make_owner(), ensemble or make_service_ensemble(lab=make_workspace())
+    )
+    run_until_settled(deployment)
     return deployment
 
 
@@ -59,7 +66,7 @@ def take_back(node, *, notice=timedelta()):
 def ask_again(deployment):
     """Let the pause between two bidding rounds pass."""
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
-    played(deployment)
+    run_until_settled(deployment)
 
 
 def list_states(deployment):
@@ -70,19 +77,19 @@ def list_states(deployment):
 def paused(node):
     deployment = deploy(node)
     take_back(node)
-    played(deployment)
+    run_until_settled(deployment)
     return deployment
 
 
 def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node):
-    deployment = deploy(node, tree(lab=make_workspace(), sidecar=service()))
+    deployment = deploy(node, make_service_ensemble(lab=make_workspace(), sidecar=make_service()))
     world.make_node()
     take_back(node, notice=timedelta(hours=1))
-    played(deployment)
+    run_until_settled(deployment)
     assert list_states(deployment) == ["running", "running"]
 
     take_back(node)
-    played(deployment)
+    run_until_settled(deployment)
     assert (deployment.status, list_states(deployment)) == ("Updating", ["paused", "paused"])
     assert "waits for its machine" in deployment.reason
     assert deployment.events.filter(text__contains="keeps the containers' files").count() == 1
@@ -99,24 +106,24 @@ def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node)
 
 def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
     clear_node_draining(node, actor="")
-    own = deploy(node, tree(game=service(cores=2)))
+    own = deploy(node, make_service_ensemble(game=make_service(cores=2)))
     ask_again(paused)
     assert list_states(paused) == ["paused"]
     request_deployment_stop(own, "done")
-    played(own)
+    run_until_settled(own)
     ask_again(paused)
     assert list_states(paused) == ["running"]
 
 
 def test_paused_work_does_not_block_allocations_that_can_move(node):
-    ensemble = tree(lab=make_workspace(), web=make_workspace())
+    ensemble = make_service_ensemble(lab=make_workspace(), web=make_workspace())
     ensemble["nodes"] = {
         "a": {"allocations": ["lab"]},
         "b": {"allocations": ["web"], "failure_recovery": "redeploy"},
     }
     deployment = deploy(node, ensemble)
     take_back(node)
-    played(deployment)
+    run_until_settled(deployment)
     world.make_node()
     for _ in range(3):
         ask_again(deployment)
@@ -140,12 +147,12 @@ def test_operator_can_move_services_with_a_drain(node):
     deployment = deploy(node)
     other = world.make_node()
     take_back(node, notice=None)
-    played(deployment)
+    run_until_settled(deployment)
     assert deployment.allocations.get().node == other
 
 
 def test_update_that_cannot_be_placed_keeps_the_paused_containers(node, paused):
-    changed(paused, tree(lab=make_workspace(2)))
+    change_ensemble(paused, make_service_ensemble(lab=make_workspace(2)))
     for _ in range(3):
         ask_again(paused)
     assert (paused.update, list_states(paused)) == (None, ["paused"])
@@ -161,24 +168,26 @@ def test_stopping_paused_work_ends_its_wait_for_the_machine(node, paused, whole)
     ask_again(paused)
     assert (paused.status, list_states(paused)) == ("Completed", ["terminated"])
     start_ended_deployment(paused.pk, actor="", name="alice", now=timezone.now())
-    played(paused)
+    run_until_settled(paused)
     assert list_states(paused) == ["running"]
 
 
 @with_provider
 def test_job_evicted_by_a_provider_resumes_on_that_provider(here, there):
     Peer.objects.update(version=SLEEP_SINCE)
-    deployment = played_site.running(here, there, allocations=tree(one=make_workspace())["allocations"])
-    played_site.steps(deployment)
+    deployment = played_site.start_remote_deployment(
+        here, there, allocations=make_service_ensemble(one=make_workspace())["allocations"]
+    )
+    played_site.step_parts(deployment)
     there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
-    played_site.reports(there, deployment)
+    played_site.deliver_report(there, deployment)
     deployment_advance(deployment.pk)
     assert list_states(deployment) == ["paused"]
     assert find_due_part_message(deployment.parts.get(), timezone.now()).payload["Asleep"]
 
-    played_site.steps(deployment)
+    played_site.step_parts(deployment)
     there.status, there.states, there.lapsed = "Running", {"one": "running"}, False
     deployment_advance(deployment.pk)
-    played_site.bids_in(deployment)
-    played_site.steps(deployment)
+    played_site.collect_bids(deployment)
+    played_site.step_parts(deployment)
     assert list_states(deployment) == ["running"]

@@ -19,52 +19,60 @@ from deployments.models import Deployment, DeploymentEvent
 from deployments.rules.failures import Cause
 from node.notice.models import Notice
 from tests.unit.deployments import updating, world
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 
 SECRET = "hunter2-of-the-database"
 WHOLE_NODE = {"cpu": {"cores": 2}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
 ALWAYS = {"failure_recovery": "one_for_one", "restart": {"max": 1000}}
 
 
-def running(here: House, tree: dict[str, Any], owner: Identity | None = None, **asked: Any) -> Deployment:
+def start_job(
+    here: LocalSite, tree: dict[str, Any], owner: Identity | None = None, **asked: Any
+) -> Deployment:
     """Submit an ensemble with the name `job`, and let it get as far as it can."""
-    row = world.submit(here.node, owner or here.person, tree | {"metadata": {"name": "job"}}, **asked)
-    updating.played(row)
+    row = world.submit_ensemble(
+        here.node, owner or here.person, tree | {"metadata": {"name": "job"}}, **asked
+    )
+    updating.run_until_settled(row)
     return row
 
 
-def one(kind: str = "task", **changes: Any) -> dict[str, Any]:
+def make_single_ensemble(kind: str = "task", **changes: Any) -> dict[str, Any]:
     """Return an ensemble with one allocation."""
-    return world.ensemble({"one": world.allocation(kind, **changes)})
+    return world.make_ensemble({"one": world.make_allocation(kind, **changes)})
 
 
-def completes(row: Deployment) -> None:
+def complete_task(row: Deployment) -> None:
     """Let the only task end well."""
-    world.ended(row.allocations.get(), "completed")
-    updating.played(row)
+    world.report_ended(row.allocations.get(), "completed")
+    updating.run_until_settled(row)
 
 
-def crashes(row: Deployment, name: str = "one", times: int = 1) -> None:
+def crash_allocation(row: Deployment, name: str = "one", times: int = 1) -> None:
     """Let an allocation fail in words that quote a secret, and start again if it may."""
     for _ in range(times):
         allocation = select_allocation_relations(row.instances.filter(name=name).order_by("round")).last()
         assert record_allocation_end(allocation, ExecutionEnd(Cause.EXIT_CODE, f"bad password {SECRET}", 3))
-        updating.played(row)
+        updating.run_until_settled(row)
 
 
-def badly_updated(here: House, **members: Any) -> Deployment:
+def badly_updated(here: LocalSite, **members: Any) -> Deployment:
     """Return a deployment whose second version, with these members, has failed."""
-    row = running(here, updating.tree(web=updating.service()))
-    updating.changed(row, updating.tree(web=updating.service(2, **members)) | {"metadata": {"name": "job"}})
+    row = start_job(here, updating.make_service_ensemble(web=updating.make_service()))
+    updating.change_ensemble(
+        row,
+        updating.make_service_ensemble(web=updating.make_service(2, **members))
+        | {"metadata": {"name": "job"}},
+    )
     deployment_advance(row.pk)
     while not row.instances.filter(version__number=2).exclude(execution_id="").exists():
-        assert updating.worked(row)
+        assert updating.run_worker_step(row)
         deployment_advance(row.pk)
-    crashes(row, "web")
+    crash_allocation(row, "web")
     return row
 
 
-def passes(**time: float) -> None:
+def advance_time(**time: float) -> None:
     """Let time pass for the timelines."""
     DeploymentEvent.objects.update(at=F("at") - timedelta(**time))
 
@@ -77,16 +85,16 @@ def news() -> list[Notice]:
     return list(Notice.objects.exclude(pk__in=known).order_by("pk"))
 
 
-def told() -> list[str]:
+def list_notices() -> list[str]:
     """Return the kind, title and text of each of those."""
-    return [said(row) for row in news()]
+    return [format_notice(row) for row in news()]
 
 
-def said(row: Notice) -> str:
+def format_notice(row: Notice) -> str:
     """Return a notice in one line."""
     return f"{row.kind}: {row.title}. {row.text}"
 
 
-def kinds() -> list[str]:
+def list_notice_kinds() -> list[str]:
     """Return their kinds."""
     return [row.kind for row in news()]

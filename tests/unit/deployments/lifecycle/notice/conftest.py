@@ -6,11 +6,11 @@ import pytest
 
 from node.models import Node, Onboarding
 from tests.unit.deployments.world import GIB
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 
 
 @pytest.fixture
-def site(db: None, here: House) -> House:
+def site(db: None, here: LocalSite) -> LocalSite:
     Onboarding.objects.create(node=here.node, cpu_centicores=200, ram_bytes=8 * GIB, disk_bytes=50 * GIB)
     Node.objects.update(executors={name: {"available": True} for name in ("docker", "process")})
     here.node.refresh_from_db()

@@ -32,16 +32,22 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.workers.services import mark_lost_nodes, record_heartbeat
 from tests.support.backups import set_up_repository
-from tests.support.receivers import HOST, Mails, Webhooks
+from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
 from tests.unit.deployments import updating
-from tests.unit.deployments.billing.cost.books import Partner, charged
+from tests.unit.deployments.billing.cost.books import PartnerSite, make_charged_span
 from tests.unit.deployments.lifecycle.notice import causes
-from tests.unit.deployments.lifecycle.notice.causes import ALWAYS, completes, crashes, one, running
-from tests.unit.deployments.played_site import Provider, known
-from tests.unit.node.doorway import House
-from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
-from tests.unit.node.notice.conftest import work
-from tests.unit.node.other_site import reachable
+from tests.unit.deployments.lifecycle.notice.causes import (
+    ALWAYS,
+    complete_task,
+    crash_allocation,
+    make_single_ensemble,
+    start_job,
+)
+from tests.unit.deployments.played_site import FakeProvider, register_provider
+from tests.unit.node.doorway import LocalSite
+from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
+from tests.unit.node.notice.conftest import run_worker
+from tests.unit.node.other_site import make_reachable
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 
@@ -54,32 +60,32 @@ def ask(who: Identity, path: str, **members: Any) -> dict[str, Any]:
     return invoke(identity=who, path=path, payload=members, source="web").wire()
 
 
-def trouble_with_work(site: House) -> None:
+def trouble_with_work(site: LocalSite) -> None:
     """Cause each notice about a deployment once: all for `person`, but that for `root` with whom one is shared."""
-    first = running(site, one(resources=causes.WHOLE_NODE))
-    waiting = running(site, one() | {"max_runtime": "10h"}, queue=True)
-    completes(first)
+    first = start_job(site, make_single_ensemble(resources=causes.WHOLE_NODE))
+    waiting = start_job(site, make_single_ensemble() | {"max_runtime": "10h"}, queue=True)
+    complete_task(first)
     deployment_advance(waiting.pk, has_room=True)
-    updating.played(waiting)
+    updating.run_until_settled(waiting)
     notify_of_runtime_limits(timezone.now() + timedelta(hours=9))
-    crashes(running(site, one()))
-    crashes(running(site, one("service", **ALWAYS)), times=9)
+    crash_allocation(start_job(site, make_single_ensemble()))
+    crash_allocation(start_job(site, make_single_ensemble("service", **ALWAYS)), times=9)
     shared = causes.badly_updated(site)
     ask(site.person, "/dms/node/deployment/share", ID=shared.pk, With="root", Level="see")
     ask(site.root, "/dms/node/drain", Move=True)
     site.node.refresh_from_db()
     assert shared.pk in sync_eviction_notices(site.node, timezone.now())
-    updating.played(shared)
+    updating.run_until_settled(shared)
     causes.news()
 
 
-def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> None:
+def trouble_with_site(site: LocalSite, patch: pytest.MonkeyPatch, folder: Path) -> None:
     """Cause each notice for operators once."""
     set_up_repository(folder)
     shutil.rmtree(folder)
     ask(site.root, "/dms/backup/start")
     backups.work()
-    patch.setattr(OUTSIDE, "probe", StillProbe(usage(disk_free_bytes=GIB)))
+    patch.setattr(OUTSIDE, "probe", FixedProbe(make_usage(disk_free_bytes=GIB)))
     monitor.sample()
     record_heartbeat(lost := make_node(), timezone.now() - timedelta(minutes=2), starting=True)
     mark_lost_nodes(timezone.now() - timedelta(minutes=1))
@@ -92,28 +98,28 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     alarms.notify_if_site_late()
     services.grant_capabilities(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
     notify_expiring_grants(timezone.now() + timedelta(days=90))
-    there = Provider()
+    there = FakeProvider()
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    with reachable(there.other):
-        known(site, there)
+    with make_reachable(there.other):
+        register_provider(site, there)
         peers.greet_back(Peer.objects.get().pk)
     notify_lost_sites(timezone.now() + timedelta(minutes=5), with_lost_work=())
     Leadership.objects.create(holder=site.node.peer_id, announced=lost.peer_id, since=timezone.now())
     announce_new_leader(site.node, timezone.now())
 
 
-def news_of_money(site: House) -> None:
+def news_of_money(site: LocalSite) -> None:
     """Cause a notice about a budget for `person`, and one about a contract and a statement for operators."""
-    lab, before = Partner(site.node), timezone.now() - timedelta(seconds=1)
+    lab, before = PartnerSite(site.node), timezone.now() - timedelta(seconds=1)
     lab.sends(lab.proposal())
-    charged(lab.did, before - timedelta(days=40), 3_600).save()
+    make_charged_span(lab.did, before - timedelta(days=40), 3_600).save()
     lab.signs(lab.claim())
-    charged(lab.did, before, 0, given=False, owner=site.person, per_s=0).save()
+    make_charged_span(lab.did, before, 0, given=False, owner=site.person, per_s=0).save()
     ask(site.root, "/dms/node/cost/budget/set", For="person", Amount="1 EUR")
     send_budget_warnings(timezone.now())
 
 
-def listen(site: House, hooks: Webhooks) -> dict[str, str]:
+def listen(site: LocalSite, hooks: WebhookReceiver) -> dict[str, str]:
     """Let both people take all kinds by mail and by webhook; return their signing secrets."""
     secrets = {}
     for who in (site.root, site.person):
@@ -126,11 +132,11 @@ def listen(site: House, hooks: Webhooks) -> dict[str, str]:
 
 @pytest.mark.long
 def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
-    site: House, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    site: LocalSite, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     settings.EMAIL_BACKEND, settings.FIREWALL = SITE_BACKEND, False
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
-    with Webhooks() as hooks, Mails() as mails:
+    with WebhookReceiver() as hooks, MailReceiver() as mails:
         ask(site.root, "/dms/site/settings/set", **mails.settings)
         secrets = listen(site, hooks)
         hooks.down()
@@ -139,19 +145,19 @@ def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
         settings.FIREWALL = True
         trouble_with_site(site, monkeypatch, tmp_path / "repository")
         news_of_money(site)
-        work()
+        run_worker()
 
         # The servers come back and read what arrives, but do not confirm it at first.
         hooks.status, mails.reply = 503, "451 later"
         hooks.up()
         mails.up()
-        work(60)
+        run_worker(60)
         unconfirmed, unconfirmed_mails = list(hooks.got), list(mails.got)
         hooks.got.clear()
         mails.got.clear()
         hooks.status, mails.reply = 204, "250 OK"
-        work(3_600)
-        work(DAY_S)
+        run_worker(3_600)
+        run_worker(DAY_S)
 
     documents = [got.verified(secrets[got.document["data"]["to"]]) for got in hooks.got]
     assert sorted(one["type"] for one in documents) == sorted(Kind)

@@ -18,15 +18,20 @@ from deployments.lifecycle.notice.rules import find_time_left_if_low_s
 from deployments.placement.quota.services import set_quota
 from deployments.rules.sharing import Level
 from node.notice.models import Notice
-from tests.unit.deployments.lifecycle.notice.causes import completes, one, running, said
+from tests.unit.deployments.lifecycle.notice.causes import (
+    complete_task,
+    format_notice,
+    make_single_ensemble,
+    start_job,
+)
 from tests.unit.deployments.world import GIB
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = pytest.mark.slow
 
 
 def all_said() -> list[str]:
-    return [said(row) for row in Notice.objects.order_by("pk")]
+    return [format_notice(row) for row in Notice.objects.order_by("pk")]
 
 
 @pytest.mark.parametrize(
@@ -43,8 +48,13 @@ def test_time_limit_warning_starts_in_the_last_fifth_and_at_most_a_day_early(
 
 
 @pytest.mark.parametrize("subject", ["It", "one"])
-def test_approaching_time_limit_is_announced_once(site: House, subject: str) -> None:
-    running(site, one() | {"max_runtime": "10h"} if subject == "It" else one(max_runtime="10h"))
+def test_approaching_time_limit_is_announced_once(site: LocalSite, subject: str) -> None:
+    start_job(
+        site,
+        make_single_ensemble() | {"max_runtime": "10h"}
+        if subject == "It"
+        else make_single_ensemble(max_runtime="10h"),
+    )
     notify_of_runtime_limits(timezone.now() + timedelta(hours=7))
     assert all_said() == []
     for hours in (8.5, 9):
@@ -54,14 +64,14 @@ def test_approaching_time_limit_is_announced_once(site: House, subject: str) -> 
     ]
 
 
-def test_disk_quota_notice_repeats_after_the_quota_was_freed(site: House) -> None:
+def test_disk_quota_notice_repeats_after_the_quota_was_freed(site: LocalSite) -> None:
     set_quota(None, {"disk_bytes": GIB, "gpus": 0})
     for expected in (1, 2):
-        row = running(site, one())
+        row = start_job(site, make_single_ensemble())
         for _ in range(2):
             notify_of_quota_use(timezone.now())
         assert Notice.objects.filter(to=site.person).count() == Notice.objects.count() == expected
-        completes(row)
+        complete_task(row)
         notify_of_quota_use(timezone.now())
     assert all_said()[0].startswith("nearly_used: Your quota of disk is nearly used. You use 1 GiB of 1 GiB.")
     client = Client()
@@ -69,44 +79,44 @@ def test_disk_quota_notice_repeats_after_the_quota_was_freed(site: House) -> Non
     assert client.get(Notice.objects.latest("pk").path).status_code == 200
 
 
-def test_job_that_takes_all_cores_nightly_causes_one_notice_a_week(site: House) -> None:
+def test_job_that_takes_all_cores_nightly_causes_one_notice_a_week(site: LocalSite) -> None:
     set_quota(site.person, {"cpu_centicores": 50})
     for day, expected in ((0, 1), (1, 1), (8, 1), (9, 2)):
-        row = running(site, one())
+        row = start_job(site, make_single_ensemble())
         notify_of_quota_use(timezone.now() + timedelta(days=day))
         assert Notice.objects.count() == expected
-        completes(row)
+        complete_task(row)
         notify_of_quota_use(timezone.now() + timedelta(days=day))
 
 
-def test_watched_run_may_use_the_whole_quota_without_a_notice(site: House) -> None:
+def test_watched_run_may_use_the_whole_quota_without_a_notice(site: LocalSite) -> None:
     set_quota(site.person, {"deployments": 1})
-    record_owner_view(site.person, running(site, one()))
+    record_owner_view(site.person, start_job(site, make_single_ensemble()))
     notify_of_quota_use(timezone.now())
     assert all_said() == []
     notify_of_quota_use(timezone.now() + timedelta(minutes=1))
     assert len(all_said()) == 1
 
 
-def test_repeated_sharing_causes_one_notice(site: House) -> None:
-    row = running(site, one())
+def test_repeated_sharing_causes_one_notice(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble())
     for level in (Level.SEE, None, Level.USE):
         share_deployment(row, "root", level, actor=site.person, path="/dms/node/deployment/share")
     assert Notice.objects.get().to == site.root
     assert all_said() == ["shared: person has shared job with you. You may see it: state, log and figures."]
 
 
-def test_team_members_are_notified_except_the_person_who_shares(site: House) -> None:
+def test_team_members_are_notified_except_the_person_who_shares(site: LocalSite) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     for member in (site.person, site.root):
         TeamMembership.objects.create(team=team, identity=member, role=Role.objects.get(name="deployer"))
-    set_deployment_team(running(site, one()), team, actor=site.person)
+    set_deployment_team(start_job(site, make_single_ensemble()), team, actor=site.person)
     assert Notice.objects.get().to == site.root
     assert all_said()[0].endswith("It is shared with the team lab/vision.")
 
 
-def test_service_unhealthy_for_a_minute_notifies_once_per_episode(site: House) -> None:
-    row, now = running(site, one("service")), timezone.now()
+def test_service_unhealthy_for_a_minute_notifies_once_per_episode(site: LocalSite) -> None:
+    row, now = start_job(site, make_single_ensemble("service")), timezone.now()
     looks = [
         (0, False),
         (50, True),

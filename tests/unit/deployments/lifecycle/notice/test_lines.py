@@ -23,35 +23,35 @@ from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node, Notice
 from tests.unit.deployments import played_site, updating, world
-from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import samples
+from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import replace_gpu_samples
 from tests.unit.deployments.lifecycle.notice import causes
 from tests.unit.deployments.lifecycle.notice.causes import (
     ALWAYS,
     WHOLE_NODE,
-    completes,
-    crashes,
-    kinds,
-    one,
-    passes,
-    running,
-    told,
+    advance_time,
+    complete_task,
+    crash_allocation,
+    list_notice_kinds,
+    list_notices,
+    make_single_ensemble,
+    start_job,
 )
-from tests.unit.deployments.played_site import CHANGING, Provider
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import CHANGING, FakeProvider
+from tests.unit.node.doorway import LocalSite
 from workers.storage.volume.limits import warn_near_disk_limit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FAILED = "failed: job has failed. one failed: exit code 3."
 
 
-def browser(site: House, who: str = "person") -> Client:
+def browser(site: LocalSite, who: str = "person") -> Client:
     client = Client()
     client.force_login(getattr(site, who).user)
     return client
 
 
-def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: House) -> None:
-    completes(running(site, one()))
+def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: LocalSite) -> None:
+    complete_task(start_job(site, make_single_ensemble()))
     assert events.list_events_to_notify(timezone.now() - timedelta(seconds=1)) == []
     (line,) = events.list_events_to_notify(timezone.now() + timedelta(minutes=1))
     (notice,) = causes.news()
@@ -62,26 +62,26 @@ def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: House) -
     assert not Notice.objects.exists()
 
 
-def test_failure_is_one_notice_without_workload_output(site: House) -> None:
-    row = running(site, one())
-    crashes(row)
+def test_failure_is_one_notice_without_workload_output(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble())
+    crash_allocation(row)
     assert causes.SECRET in row.reason
-    assert told() == [FAILED]
+    assert list_notices() == [FAILED]
 
 
 def test_notice_is_not_lost_if_the_worker_dies_while_sending(
-    site: House, monkeypatch: pytest.MonkeyPatch
+    site: LocalSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    crashes(running(site, one()))
+    crash_allocation(start_job(site, make_single_ensemble()))
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
         patch.setattr(events, "notify_person", lambda *_, **__: 1 / 0)
-        told()
-    assert told() == [FAILED]
+        list_notices()
+    assert list_notices() == [FAILED]
 
 
-def test_unplaced_deployment_is_notified_as_failed(site: House) -> None:
-    running(site, one(resources=WHOLE_NODE | {"cpu": {"cores": 64}}))
-    assert told() == ["failed: job has failed. It has got no place."]
+def test_unplaced_deployment_is_notified_as_failed(site: LocalSite) -> None:
+    start_job(site, make_single_ensemble(resources=WHOLE_NODE | {"cpu": {"cores": 64}}))
+    assert list_notices() == ["failed: job has failed. It has got no place."]
 
 
 @pytest.mark.parametrize(
@@ -96,169 +96,173 @@ def test_unplaced_deployment_is_notified_as_failed(site: House) -> None:
     ],
 )
 def test_only_the_owner_at_a_terminal_or_foreground_page_counts_as_watching(
-    site: House, who: str, path: str, headers: dict[str, str], quiet: bool
+    site: LocalSite, who: str, path: str, headers: dict[str, str], quiet: bool
 ) -> None:
-    row = running(site, one())
-    crashes(row)
+    row = start_job(site, make_single_ensemble())
+    crash_allocation(row)
     assert browser(site, who).get(path.format(row.pk), headers=headers, follow=True).status_code == 200
-    assert told() == ([] if quiet else [FAILED])
+    assert list_notices() == ([] if quiet else [FAILED])
 
 
-def test_watcher_who_left_before_the_end_is_notified(site: House) -> None:
-    row = running(site, one())
+def test_watcher_who_left_before_the_end_is_notified(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble())
     assert browser(site).get(f"/api/v1/deployments/{row.pk}/", headers={"User-Agent": "dms-cli"}).json()
-    crashes(row)
-    assert told() == [FAILED]
+    crash_allocation(row)
+    assert list_notices() == [FAILED]
 
 
 @pytest.mark.parametrize("who", ["person", "root"])
 @pytest.mark.parametrize("whole", [True, False])
-def test_stop_is_notified_unless_the_owner_requested_it(site: House, who: str, whole: bool) -> None:
-    row, asker = running(site, one("service")), getattr(site, who)
+def test_stop_is_notified_unless_the_owner_requested_it(site: LocalSite, who: str, whole: bool) -> None:
+    row, asker = start_job(site, make_single_ensemble("service")), getattr(site, who)
     if whole:
         invoke(identity=asker, path="/dms/node/deployment/shutdown", payload={"ID": row.pk}, source="web")
     else:
         request_allocation_stop(row.allocations.get(), actor=asker.did, name=who)
-    updating.played(row)
+    updating.run_until_settled(row)
     cause = "shutdown asked for by root" if whole else "root asked to stop here.one"
     assert row.completed_at is not None
-    assert told() == ([] if who == "person" else [f"ended: job was stopped. Cause: {cause}."])
+    assert list_notices() == ([] if who == "person" else [f"ended: job was stopped. Cause: {cause}."])
 
 
 @pytest.mark.parametrize(
     ("kind", "title"), [("service", "ended: job was stopped"), ("task", "failed: job has failed")]
 )
 def test_time_limit_stop_is_notified_even_after_an_earlier_stop_by_the_owner(
-    site: House, kind: str, title: str
+    site: LocalSite, kind: str, title: str
 ) -> None:
-    row = running(site, one(kind) | {"max_runtime": "1h"})
+    row = start_job(site, make_single_ensemble(kind) | {"max_runtime": "1h"})
     request_deployment_stop(row, "enough", actor=site.person.did)
-    updating.played(row)
+    updating.run_until_settled(row)
     invoke(identity=site.person, path="/dms/node/deployment/start", payload={"ID": row.pk}, source="web")
-    updating.played(row)
-    assert told() == []
+    updating.run_until_settled(row)
+    assert list_notices() == []
     stop_overdue_deployments(site.node, timezone.now() + timedelta(hours=2))
-    updating.played(row)
-    assert told() == [f"{title}. Cause: it has run for 1 h, its max_runtime."]
+    updating.run_until_settled(row)
+    assert list_notices() == [f"{title}. Cause: it has run for 1 h, its max_runtime."]
 
 
-def test_crash_loop_notifies_once_and_again_after_an_hour_without_crashes(site: House) -> None:
-    row = running(site, one("service", **ALWAYS))
-    crashes(row, times=12)
-    (notice,) = told()
+def test_crash_loop_notifies_once_and_again_after_an_hour_without_crashes(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble("service", **ALWAYS))
+    crash_allocation(row, times=12)
+    (notice,) = list_notices()
     assert notice.startswith("restarting: job keeps restarting. one has failed 7 times in ")
     assert notice.endswith("most recently: exit code 3.")
     for _ in range(3):
-        passes(minutes=40)
-        crashes(row)
-        assert told() == []
-    passes(minutes=61)
+        advance_time(minutes=40)
+        crash_allocation(row)
+        assert list_notices() == []
+    advance_time(minutes=61)
     for expected in ([], [], ["restarting"]):
-        crashes(row)
-        assert kinds() == expected
-        passes(minutes=5)
+        crash_allocation(row)
+        assert list_notice_kinds() == expected
+        advance_time(minutes=5)
 
 
-def test_crash_loop_that_exhausts_its_restarts_is_notified_only_as_failed(site: House) -> None:
-    row = running(site, one("service", failure_recovery="one_for_one"))
+def test_crash_loop_that_exhausts_its_restarts_is_notified_only_as_failed(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble("service", failure_recovery="one_for_one"))
     for _ in range(NUMBERS.allocation_restarts_max):
-        crashes(row)
-        assert told() == []
-    crashes(row)
-    assert told() == [FAILED]
+        crash_allocation(row)
+        assert list_notices() == []
+    crash_allocation(row)
+    assert list_notices() == [FAILED]
 
 
-def test_replicas_that_each_crash_once_are_no_crash_loop(site: House) -> None:
-    row = running(site, world.ensemble({name: world.allocation("service", **ALWAYS) for name in "abc"}))
+def test_replicas_that_each_crash_once_are_no_crash_loop(site: LocalSite) -> None:
+    row = start_job(
+        site, world.make_ensemble({name: world.make_allocation("service", **ALWAYS) for name in "abc"})
+    )
     for name in "abc":
-        crashes(row, name)
-        passes(minutes=2)
-    assert told() == []
+        crash_allocation(row, name)
+        advance_time(minutes=2)
+    assert list_notices() == []
 
 
-def test_stay_down_failure_is_notified_again_after_a_manual_start(site: House) -> None:
-    row = running(site, world.ensemble({name: world.allocation("service") for name in ("one", "two")}))
-    crashes(row)
-    assert told() == [
+def test_stay_down_failure_is_notified_again_after_a_manual_start(site: LocalSite) -> None:
+    row = start_job(
+        site, world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
+    )
+    crash_allocation(row)
+    assert list_notices() == [
         "failed: job has failed in part. one failed: exit code 3. It stays down, and the rest goes on."
     ]
     request_allocation_start(row.allocations.get(name="one"), actor=site.person.did, name="person")
-    updating.played(row)
-    crashes(row)
-    assert kinds() == ["failed"]
-    crashes(row, "two")
-    assert (row.status, told()) == ("Failed", [])
+    updating.run_until_settled(row)
+    crash_allocation(row)
+    assert list_notice_kinds() == ["failed"]
+    crash_allocation(row, "two")
+    assert (row.status, list_notices()) == ("Failed", [])
 
 
-def test_failed_update_sends_only_a_rollback_notice(site: House) -> None:
+def test_failed_update_sends_only_a_rollback_notice(site: LocalSite) -> None:
     row = causes.badly_updated(site)
     assert (row.status, row.version.number) == ("Running", 1)
-    assert told() == [
+    assert list_notices() == [
         "went_back: job went back to version 1. Version 2 did not come up. web failed: exit code 3."
     ]
 
 
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
-def test_an_update_that_pauses_after_its_failure_is_one_notice(site: House, order: str) -> None:
+def test_an_update_that_pauses_after_its_failure_is_one_notice(site: LocalSite, order: str) -> None:
     causes.badly_updated(site, update={"failure_action": "pause", "order": order})
-    (notice,) = told()
+    (notice,) = list_notices()
     assert notice.startswith("failed: job has paused its update. Version 2 did not come up.")
 
 
-def test_successful_update_sends_no_notice(site: House) -> None:
-    row = running(site, updating.tree(web=updating.service()))
-    updating.changed(row, updating.tree(web=updating.service(2)))
-    updating.played(row)
-    assert (row.version.number, told()) == (2, [])
+def test_successful_update_sends_no_notice(site: LocalSite) -> None:
+    row = start_job(site, updating.make_service_ensemble(web=updating.make_service()))
+    updating.change_ensemble(row, updating.make_service_ensemble(web=updating.make_service(2)))
+    updating.run_until_settled(row)
+    assert (row.version.number, list_notices()) == (2, [])
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_queued_deployment_is_notified_when_it_gets_placed(site: House, cancelled: bool) -> None:
-    first = running(site, one(resources=WHOLE_NODE), site.root)
-    row = running(site, one(), queue=True)
+def test_queued_deployment_is_notified_when_it_gets_placed(site: LocalSite, cancelled: bool) -> None:
+    first = start_job(site, make_single_ensemble(resources=WHOLE_NODE), site.root)
+    row = start_job(site, make_single_ensemble(), queue=True)
     assert row.queued_at is not None
     if cancelled:
         request_deployment_stop(row, "cancelled", actor=site.person.did)
     request_deployment_stop(first, "enough", actor=site.root.did)
-    updating.played(first)
+    updating.run_until_settled(first)
     deployment_advance(row.pk, has_room=True)
-    updating.played(row)
-    assert told() == ([] if cancelled else ["left_queue: job has left the queue. It runs now."])
+    updating.run_until_settled(row)
+    assert list_notices() == ([] if cancelled else ["left_queue: job has left the queue. It runs now."])
 
 
 @pytest.mark.parametrize("drain", [{"Move": True}, {"NoticeSeconds": 600}])
 def test_repeated_attempts_to_leave_a_drained_node_send_one_notice(
-    site: House, drain: dict[str, Any]
+    site: LocalSite, drain: dict[str, Any]
 ) -> None:
-    row = running(site, one("service"))
+    row = start_job(site, make_single_ensemble("service"))
     invoke(identity=site.root, path="/dms/node/drain", payload=drain, source="web", node=site.node)
     site.node.refresh_from_db()
     for _ in range(3):
         sync_eviction_notices(site.node, timezone.now())
-        updating.played(row)
+        updating.run_until_settled(row)
         row.updates.update(changed_at=timezone.now() - timedelta(hours=1))
     assert row.events.filter(news="evicted").count() > 1
-    (notice,) = told()
+    (notice,) = list_notices()
     assert notice.startswith("must_move: job has to move. The owners of ")
     assert ("Save your work" in notice) == ("NoticeSeconds" in drain)
 
 
-def test_approaching_disk_limit_sends_one_notice(site: House) -> None:
-    allocation = running(site, one()).allocations.get()
+def test_approaching_disk_limit_sends_one_notice(site: LocalSite) -> None:
+    allocation = start_job(site, make_single_ensemble()).allocations.get()
     for used in (50, 81, 96):
         warn_near_disk_limit(allocation, used, 100, place=lambda: f"the folder /{causes.SECRET}")
     text = "one has written 80 % of the disk that it may use. At the limit it ends."
-    assert told() == [f"nearly_used: job has nearly filled its disk. {text}"]
+    assert list_notices() == [f"nearly_used: job has nearly filled its disk. {text}"]
 
 
 @pytest.mark.parametrize("hours", [0, 2])
-def test_idle_gpu_notice_is_sent_only_if_the_node_will_stop_the_holder(site: House, hours: int) -> None:
-    allocation = running(site, one()).allocations.get()
+def test_idle_gpu_notice_is_sent_only_if_the_node_will_stop_the_holder(site: LocalSite, hours: int) -> None:
+    allocation = start_job(site, make_single_ensemble()).allocations.get()
     Node.objects.update(preferences={IDLE_GPUS: hours})
-    samples(allocation, timezone.now(), 0)
+    replace_gpu_samples(allocation, timezone.now(), 0)
     check_idle_gpus(site.node, timezone.now(), remote=False)
     text = "one does not use its GPUs. It ends in 2 h unless it computes by then."
-    assert told() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
+    assert list_notices() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
 
 
 @pytest.mark.sqlite
@@ -270,64 +274,68 @@ def test_sweep_query_uses_the_index_of_unnotified_events() -> None:
     assert "deployment_events_untold" in str(plan)
 
 
-def test_the_failed_runs_of_a_schedule_are_one_notice_until_one_completes(site: House) -> None:
+def test_the_failed_runs_of_a_schedule_are_one_notice_until_one_completes(site: LocalSite) -> None:
     found = []
-    for end in (completes, crashes, crashes, completes, crashes):
-        end(running(site, one(), series="schedule:1"))
-        found.append(kinds())
+    for end in (complete_task, crash_allocation, crash_allocation, complete_task, crash_allocation):
+        end(start_job(site, make_single_ensemble(), series="schedule:1"))
+        found.append(list_notice_kinds())
     assert found == [[], ["failed"], [], [], ["failed"]]
 
 
 @pytest.mark.parametrize("columns", [{"series": "array:1"}, {"site": "did:key:zOther"}])
 def test_array_tasks_and_jobs_of_other_sites_leave_no_pending_notices(
-    site: House, columns: dict[str, str]
+    site: LocalSite, columns: dict[str, str]
 ) -> None:
-    row = running(site, one())
+    row = start_job(site, make_single_ensemble())
     Deployment.objects.update(**columns)
-    world.ended(row.allocations.get(), "exit_code", 1)
+    world.report_ended(row.allocations.get(), "exit_code", 1)
     assert DeploymentEvent.objects.exclude(news=None).exists()
     assert not DeploymentEvent.objects.filter(untold=True).exists()
 
 
-def test_deleted_deployment_sends_no_notice(site: House) -> None:
-    row = running(site, one())
-    crashes(row)
+def test_deleted_deployment_sends_no_notice(site: LocalSite) -> None:
+    row = start_job(site, make_single_ensemble())
+    crash_allocation(row)
     invoke(identity=site.person, path="/dms/node/deployment/delete", payload={"ID": row.pk}, source="web")
-    assert told() == []
+    assert list_notices() == []
 
 
-def reported(there: Provider, row: Deployment, **facts: Any) -> None:
+def reported(there: FakeProvider, row: Deployment, **facts: Any) -> None:
     report = there.report(row.pk)
     report["Allocations"][0] |= facts
-    played_site.reports(there, row, report)
+    played_site.deliver_report(there, row, report)
     deployment_advance(row.pk)
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 @pytest.mark.parametrize("release", [CHANGING])
 class TestOnAnotherSite:
-    def test_remote_failure_notice_omits_text_from_the_provider(self, here: House, there: Provider) -> None:
-        row = played_site.running(here, there)
+    def test_remote_failure_notice_omits_text_from_the_provider(
+        self, here: LocalSite, there: FakeProvider
+    ) -> None:
+        row = played_site.start_remote_deployment(here, there)
         reported(there, row, status="failed", reason=causes.SECRET, detail=causes.SECRET)
-        played_site.steps(row)
-        assert told() == ["failed: one has failed. one failed: unknown cause."]
+        played_site.step_parts(row)
+        assert list_notices() == ["failed: one has failed. one failed: unknown cause."]
 
-    def test_a_crash_loop_is_one_notice(self, here: House, there: Provider) -> None:
-        row = played_site.running(here, there)
+    def test_a_crash_loop_is_one_notice(self, here: LocalSite, there: FakeProvider) -> None:
+        row = played_site.start_remote_deployment(here, there)
         for attempt in range(2, 12):
             reported(there, row, status="pending", attempt=attempt, reason="oom_killed")
             reported(there, row, attempt=attempt)
-        (notice,) = told()
+        (notice,) = list_notices()
         assert notice.startswith("restarting: ")
         assert notice.endswith("killed for memory.")
 
-    def test_eviction_notice_from_a_provider_reaches_the_owner(self, here: House, there: Provider) -> None:
-        row = played_site.running(here, there, allocations={"one": world.allocation()})
+    def test_eviction_notice_from_a_provider_reaches_the_owner(
+        self, here: LocalSite, there: FakeProvider
+    ) -> None:
+        row = played_site.start_remote_deployment(here, there, allocations={"one": world.make_allocation()})
         reported(there, row, must_leave="box is for its owners from Mon 08:00 UTC")
-        assert kinds() == ["must_move"]
+        assert list_notice_kinds() == ["must_move"]
 
-    def test_work_on_a_lost_site_gets_a_must_move_notice(self, here: House, there: Provider) -> None:
-        played_site.running(here, there, spec={"failure_recovery": "redeploy"})
-        played_site.silent_for(timedelta(minutes=5))
-        (notice,) = told()
+    def test_work_on_a_lost_site_gets_a_must_move_notice(self, here: LocalSite, there: FakeProvider) -> None:
+        played_site.start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
+        played_site.simulate_silence(timedelta(minutes=5))
+        (notice,) = list_notices()
         assert notice.startswith("must_move: one has to move. Its machine is lost")

@@ -18,7 +18,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from tests.unit.deployments import world
 
-TASK = world.ensemble({"main": world.allocation()})
+TASK = world.make_ensemble({"main": world.make_allocation()})
 
 
 def ask(identity: Identity, verb: str, **payload: Any) -> dict[str, Any]:
@@ -76,7 +76,7 @@ class Batch:
         key = self.task(index).deployment_id
         assert key is not None
         row = Allocation.objects.get(deployment=key, current=True)
-        world.ended(row, cause or ("exit_code" if code else "completed"), code)
+        world.report_ended(row, cause or ("exit_code" if code else "completed"), code)
         deployment_advance(key)
 
     def finish(self, *failing: int) -> None:

@@ -15,34 +15,42 @@ from deployments.placement.price.services import set_price_limit
 from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.array.batch import Batch
-from tests.unit.deployments.played_site import Provider, again, bids_in, reports, silent_for, steps, take_work
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import (
+    FakeProvider,
+    again,
+    collect_bids,
+    deliver_report,
+    offer_capacity,
+    simulate_silence,
+    step_parts,
+)
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-ONE = {"allocations": {"one": world.allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
+ONE = {"allocations": {"one": world.make_allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
 SMALL = {"ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
 
 
 @pytest.fixture
-def array(here: House, there: Provider) -> Batch:
+def array(here: LocalSite, there: FakeProvider) -> Batch:
     """An array whose only task runs on the other site."""
     made = Batch.of(here.node, here.root, "0", Ensemble=ONE)
-    bids_in(made.task(0).deployment)
-    steps(made.task(0).deployment)
+    collect_bids(made.task(0).deployment)
+    step_parts(made.task(0).deployment)
     made.feed()
     assert made.having("running") == [0]
     return made
 
 
-def completes(there: Provider, deployment: Deployment) -> None:
+def completes(there: FakeProvider, deployment: Deployment) -> None:
     there.states, there.status = {"one": "completed"}, "Completed"
-    reports(there, deployment)
+    deliver_report(there, deployment)
     deployment_advance(deployment.pk)
 
 
-def test_attempt_on_a_silent_site_is_ignored_when_the_site_returns(array: Batch, there: Provider) -> None:
+def test_attempt_on_a_silent_site_is_ignored_when_the_site_returns(array: Batch, there: FakeProvider) -> None:
     first = array.task(0).deployment
-    silent_for(timedelta(minutes=2))
+    simulate_silence(timedelta(minutes=2))
     array.feed(later_s=30)
     second = array.task(0).deployment_id
     completes(there, first)
@@ -52,16 +60,16 @@ def test_attempt_on_a_silent_site_is_ignored_when_the_site_returns(array: Batch,
     assert second != first.pk
 
 
-def test_remote_task_continues_after_this_site_was_down(array: Batch, there: Provider) -> None:
-    silent_for(timedelta(hours=1))
+def test_remote_task_continues_after_this_site_was_down(array: Batch, there: FakeProvider) -> None:
+    simulate_silence(timedelta(hours=1))
     array.feed()
-    reports(there, array.task(0).deployment)
+    deliver_report(there, array.task(0).deployment)
     array.feed(later_s=60)
     assert (array.task(0).state, array.task(0).tries) == ("running", 1)
 
 
 def test_task_runs_again_if_its_site_is_lost_before_sending_the_results(
-    array: Batch, there: Provider
+    array: Batch, there: FakeProvider
 ) -> None:
     first = array.task(0).deployment
     array.coming.add(first.pk)
@@ -73,7 +81,7 @@ def test_task_runs_again_if_its_site_is_lost_before_sending_the_results(
     assert (array.task(0).state, array.task(0).losses) == ("queued", 1)
 
 
-def test_the_price_limit_counts_all_tasks_that_run_at_once(here: House, there: Provider) -> None:
+def test_the_price_limit_counts_all_tasks_that_run_at_once(here: LocalSite, there: FakeProvider) -> None:
     there.price = "0.4"
     set_price_limit(here.root, {"amount": "1", "currency": "EUR"})
     with pytest.raises(Refusal, match=r"3 tasks at once cost 1\.20? EUR an hour"):
@@ -82,26 +90,26 @@ def test_the_price_limit_counts_all_tasks_that_run_at_once(here: House, there: P
     assert array.having("queued") == [0, 1]
 
 
-def test_an_array_waits_while_the_price_is_above_the_limit(here: House, there: Provider) -> None:
+def test_an_array_waits_while_the_price_is_above_the_limit(here: LocalSite, there: FakeProvider) -> None:
     there.price = "2"
     array = Batch.of(here.node, here.root, "0-99", Ensemble=ONE)
     set_price_limit(here.root, {"amount": "1", "currency": "EUR"})
-    bids_in(array.task(0).deployment)
-    steps(array.task(0).deployment)
+    collect_bids(array.task(0).deployment)
+    step_parts(array.task(0).deployment)
     array.feed()
     assert "your limit is 1 EUR" in array.row.reason
     assert array.task(8).state == "waiting"
 
 
 def test_head_of_the_queue_immediately_requests_bids_for_remotely_freed_capacity(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    take_work(here)
+    offer_capacity(here)
     there.spoil = lambda bids: []
-    large = world.ensemble({"one": world.allocation(resources={"cpu": {"cores": 2}} | SMALL)})
+    large = world.make_ensemble({"one": world.make_allocation(resources={"cpu": {"cores": 2}} | SMALL)})
     array = Batch.of(here.node, here.root, "0-2", Ensemble=large)
     for index in (0, 1, 2, 1, 2):  # two lose the race for this node, and ask again
-        bids_in(array.task(index).deployment)
+        collect_bids(array.task(index).deployment)
         deployment_advance(array.task(index).deployment_id)
     waiting = [array.task(index).deployment for index in (1, 2)]
     assert all(row.queued_at for row in waiting), [(row.status, row.reason) for row in waiting]

@@ -18,7 +18,7 @@ from deployments.operations.array.rules.tries import (
     compute_retry_pause_s,
     derive_task_state,
 )
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 
 
 @pytest.mark.parametrize(
@@ -78,14 +78,14 @@ def test_bad_lines_are_refused_with_their_number(text: str, lines: list[str], fa
 
 
 @given(st.sets(st.integers(0, 10**9 - 1), min_size=1, max_size=30), st.integers(1, 999))
-@settings(max_examples=examples(50), deadline=None, derandomize=True)
+@settings(max_examples=count_examples(50), deadline=None, derandomize=True)
 def test_listed_indices_come_back_in_order(indices: set[int], at_once: int) -> None:
     found = ArrayTaskSet.parse(f"{','.join(map(str, indices))}%{at_once}")
     assert (list(found.lines), found.at_once) == (sorted(indices), at_once)
 
 
 @given(st.text("0123456789-,:% x²", max_size=12))
-@settings(max_examples=examples(200), deadline=None, derandomize=True)
+@settings(max_examples=count_examples(200), deadline=None, derandomize=True)
 def test_any_text_gives_tasks_or_a_refusal(text: str) -> None:
     with suppress(Refusal):
         assert 0 < len(ArrayTaskSet.parse(text).lines) <= 100_000
@@ -133,7 +133,7 @@ def test_retry_delay_doubles_up_to_ten_minutes() -> None:
 VALUES = st.lists(st.text(st.characters(exclude_categories=("Cs", "Cc")), max_size=5), min_size=1, max_size=4)
 
 
-@settings(max_examples=examples(300))
+@settings(max_examples=count_examples(300))
 @given(st.dictionaries(st.from_regex("[a-c]{1,3}", fullmatch=True), VALUES, min_size=1, max_size=3))
 def test_a_grid_has_each_combination_once_in_the_order_of_nested_loops(axes):
     quoted = {name: (value.replace('"', '""') for value in values) for name, values in axes.items()}
@@ -144,7 +144,7 @@ def test_a_grid_has_each_combination_once_in_the_order_of_nested_loops(axes):
     assert [tasks.grid.get_combination(index) for index in tasks.lines] == expected
 
 
-@settings(max_examples=examples(300))
+@settings(max_examples=count_examples(300))
 @given(st.lists(st.text('A=,"\n\0 1'), max_size=3), st.sampled_from(["", "0", "99", "%2"]))
 def test_any_text_is_a_grid_or_is_refused(axes, indices):
     with suppress(Refusal):
@@ -166,7 +166,7 @@ def test_invalid_grid_is_refused_with_a_reason(axes, words):
         ArrayTaskSet.parse("", None, axes)
 
 
-@settings(max_examples=examples(200), derandomize=True)
+@settings(max_examples=count_examples(200), derandomize=True)
 @given(st.sets(st.integers(0, 30), min_size=1), st.lists(st.text(' ,"=a\\'), min_size=1))
 def test_formatted_indices_and_grids_parse_back(indices: set[int], values: list[str]) -> None:
     assert set(ArrayTaskSet.parse(format_indices(sorted(indices))).lines) == indices

@@ -19,28 +19,30 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.support.reports import allocation_prepared
+from tests.support.reports import report_prepared
 from tests.unit.deployments import world
 
 
-def service(
+def make_service(
     image: str = "web:1", *, cores: float = 0.25, more: dict[str, Any] | None = None, **params: Any
 ) -> Any:
     """Return the YAML tree of a container. `params` are members of its execution, `more` those of the allocation."""
     resources = {"cpu": {"cores": cores}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
     execution = {"type": "docker", "image": image} | params
-    return world.allocation(
+    return world.make_allocation(
         "service", executor="docker", execution=execution, resources=resources, **more or {}
     )
 
 
-def shop(web: Any = None, **others: Any) -> dict[str, Any]:
+def make_shop_ensemble(web: Any = None, **others: Any) -> dict[str, Any]:
     """Return an ensemble with a web server, and a database on a volume."""
     allocations = {
-        "web": web or service(),
-        "db": service("db:1", more={"volumes": ["shop_data:/data"]}),
+        "web": web or make_service(),
+        "db": make_service("db:1", more={"volumes": ["shop_data:/data"]}),
     } | others
-    return world.ensemble({name: one for name, one in allocations.items() if one}, metadata={"name": "shop"})
+    return world.make_ensemble(
+        {name: one for name, one in allocations.items() if one}, metadata={"name": "shop"}
+    )
 
 
 @dataclass
@@ -90,19 +92,19 @@ def _step(row: Allocation) -> bool:
     if row.status in ALLOCATION_TERMINAL:
         return False
     if row.desired in UNWANTED:
-        return world.ended(row, "stopped")
+        return world.report_ended(row, "stopped")
     if row.status != "pending":
         return False
     if row.workload.document()["image"] == "broken":
-        return world.ended(row, "start_failed", None)
+        return world.report_ended(row, "start_failed", None)
     if row.desired == Desired.STANDBY and row.prepared_at is None:
-        allocation_prepared(row)
+        report_prepared(row)
         return True
     if row.desired != Desired.RUN or not world.started(row):
         return False
     if row.type == "task":
         failing = row.workload.document()["image"] == "failing"
-        return world.ended(row, "exit_code" if failing else "completed", int(failing))
+        return world.report_ended(row, "exit_code" if failing else "completed", int(failing))
     return bool(Allocation.objects.filter(pk=row.pk).update(up_at=timezone.now() - timedelta(minutes=1)))
 
 

@@ -14,7 +14,7 @@ from deployments.placement.price.services import sum_hourly_price
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -28,8 +28,11 @@ def fates(plan: dict[str, Any]) -> dict[str, str]:
 
 
 def test_update_request_of_the_original_dms_replaces_only_changed_allocations(scene: Scene) -> None:
-    scene.run(shop())
-    before, document = serving(scene), serialize_ensemble(world.parse_or_refuse(shop(service("web:2")))[0])
+    scene.run(make_shop_ensemble())
+    before, document = (
+        serving(scene),
+        serialize_ensemble(world.parse_or_refuse(make_shop_ensemble(make_service("web:2")))[0]),
+    )
     answer = scene.ask("update", EnsembleID=scene.key, Ensemble=document)
     assert (answer["OK"], answer["Error"], answer["Version"]) == (True, "", 2)
     assert scene.history() == [(2, "updating"), (1, "replaced")]
@@ -40,15 +43,17 @@ def test_update_request_of_the_original_dms_replaces_only_changed_allocations(sc
 
 
 def test_unchanged_ensemble_creates_no_version(scene: Scene) -> None:
-    scene.run(shop())
-    assert not scene.plan(shop())["Changed"]
-    assert (scene.apply(shop())["Changed"], scene.history()) == (False, [(1, "up")])
+    scene.run(make_shop_ensemble())
+    assert not scene.plan(make_shop_ensemble())["Changed"]
+    assert (scene.apply(make_shop_ensemble())["Changed"], scene.history()) == (False, [(1, "up")])
 
 
 def test_change_that_replaces_no_instance_still_creates_a_version(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     before = serving(scene)
-    tree = shop(service(more={"depends_on": ["db"]})) | {"metadata": {"name": "shop", "stage": "live"}}
+    tree = make_shop_ensemble(make_service(more={"depends_on": ["db"]})) | {
+        "metadata": {"name": "shop", "stage": "live"}
+    }
     assert fates(scene.plan(tree)) == {"web": "stays", "db": "stays"}
     scene.apply(tree, Note="tidy")
     scene.work()
@@ -56,8 +61,10 @@ def test_change_that_replaces_no_instance_still_creates_a_version(scene: Scene) 
 
 
 def test_plan_lists_downtime_and_unchanged_parts_without_storing_anything(scene: Scene) -> None:
-    scene.run(shop(old=service(more={"volumes": ["cache:/c"]})))
-    plan = scene.plan(shop(db=service("db:2", more={"volumes": ["shop_data:/data"]}), new=service()))
+    scene.run(make_shop_ensemble(old=make_service(more={"volumes": ["cache:/c"]})))
+    plan = scene.plan(
+        make_shop_ensemble(db=make_service("db:2", more={"volumes": ["shop_data:/data"]}), new=make_service())
+    )
     assert fates(plan) == {"web": "stays", "db": "changes", "new": "comes", "old": "goes"}
     [db] = [one for one in plan["Difference"]["allocations"] if one["gap"]]
     assert (db["name"], db["gap"]) == ("db", "only one instance may write to its volume")
@@ -69,15 +76,15 @@ def test_plan_lists_downtime_and_unchanged_parts_without_storing_anything(scene:
 def test_plan_credits_capacity_of_replaced_instances_but_not_of_kept_ones(
     scene: Scene, cores: float, fits: bool
 ) -> None:
-    scene.run(shop(service(cores=1)))
-    plan = scene.plan(shop(service(cores=cores)))
+    scene.run(make_shop_ensemble(make_service(cores=1)))
+    plan = scene.plan(make_shop_ensemble(make_service(cores=cores)))
     assert (plan["Fits"], not plan["Reasons"]) == (fits, fits)
 
 
 def test_failed_version_rolls_back_and_names_the_failed_instance(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     before = serving(scene)
-    scene.apply(shop(service("broken")))
+    scene.apply(make_shop_ensemble(make_service("broken")))
     scene.work()
     assert (scene.history(), serving(scene)) == ([(2, "failed"), (1, "up")], before)
     update = scene.ask("info/history", ID=scene.key)["Versions"][0]["update"]
@@ -85,12 +92,13 @@ def test_failed_version_rolls_back_and_names_the_failed_instance(scene: Scene) -
 
 
 def test_later_version_supersedes_an_update_and_cancel_returns_to_the_last_running_one(scene: Scene) -> None:
-    scene.run(shop())
-    scene.apply(shop(service("web:2")))
+    scene.run(make_shop_ensemble())
+    scene.apply(make_shop_ensemble(make_service("web:2")))
     assert (
-        "this ends the update to version 2, which is rolling" in scene.plan(shop(service("web:3")))["Notes"]
+        "this ends the update to version 2, which is rolling"
+        in scene.plan(make_shop_ensemble(make_service("web:3")))["Notes"]
     )
-    scene.apply(shop(service("web:3")))
+    scene.apply(make_shop_ensemble(make_service("web:3")))
     assert scene.ask("update/cancel", ID=scene.key)["Version"] == 1
     scene.work()
     assert (scene.row.status, scene.history()) == (
@@ -101,13 +109,15 @@ def test_later_version_supersedes_an_update_and_cancel_returns_to_the_last_runni
 
 
 def test_plan_includes_allocations_that_a_paused_update_has_not_reached(scene: Scene) -> None:
-    scene.run(shop(other=service(), third=service()))
-    both = shop(service("web:2"), other=service("web:2"), third=service())
+    scene.run(make_shop_ensemble(other=make_service(), third=make_service()))
+    both = make_shop_ensemble(make_service("web:2"), other=make_service("web:2"), third=make_service())
     scene.apply(both, Canary=1)
     scene.work()
     assert not scene.plan(both)["Changed"]
     (behind,) = {"web", "other"} - {row.name for row in scene.row.allocations.filter(version__number=2)}
-    plan = scene.plan(shop(service("web:2"), other=service("web:2"), third=service("web:2")))
+    plan = scene.plan(
+        make_shop_ensemble(make_service("web:2"), other=make_service("web:2"), third=make_service("web:2"))
+    )
     assert {one["name"] for one in plan["Difference"]["allocations"] if one["fate"] == "changes"} == {
         behind,
         "third",
@@ -115,8 +125,8 @@ def test_plan_includes_allocations_that_a_paused_update_has_not_reached(scene: S
 
 
 def test_canaries_wait_for_promote(scene: Scene) -> None:
-    scene.run(shop(other=service()))
-    scene.apply(shop(service("web:2"), other=service("web:2")), Canary=1)
+    scene.run(make_shop_ensemble(other=make_service()))
+    scene.apply(make_shop_ensemble(make_service("web:2"), other=make_service("web:2")), Canary=1)
     scene.work()
     assert (scene.history()[0], scene.row.allocations.filter(version__number=2).count()) == ((2, "paused"), 1)
     scene.ask("update/promote", ID=scene.key)
@@ -130,40 +140,45 @@ def test_canaries_wait_for_promote(scene: Scene) -> None:
 def test_applying_to_an_ended_deployment_starts_it_again(
     scene: Scene, image: str, history: list[tuple[int, str]]
 ) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     scene.ask("shutdown", ID=scene.key)
-    assert scene.refusal("update", EnsembleID=scene.key, Ensemble=shop()).code == "deployment_stopping"
+    assert (
+        scene.refusal("update", EnsembleID=scene.key, Ensemble=make_shop_ensemble()).code
+        == "deployment_stopping"
+    )
     scene.work()
-    assert "shop has ended, and starts again" in scene.plan(shop(service(image)))["Notes"]
-    scene.apply(shop(service(image)))
+    assert "shop has ended, and starts again" in scene.plan(make_shop_ensemble(make_service(image)))["Notes"]
+    scene.apply(make_shop_ensemble(make_service(image)))
     scene.work()
     assert (scene.row.status, scene.history()) == ("Running", history)
     assert scene.row.allocations.get(name="web").workload.document()["image"] == image
 
 
 def test_concurrent_edit_is_refused_with_the_other_authors_changes(scene: Scene) -> None:
-    scene.run(shop())
-    scene.apply(shop(service("web:2")), scene.root, BaseVersion=1)
-    refusal = scene.refusal("update", EnsembleID=scene.key, Ensemble=shop(service(cores=1)), BaseVersion=1)
+    scene.run(make_shop_ensemble())
+    scene.apply(make_shop_ensemble(make_service("web:2")), scene.root, BaseVersion=1)
+    refusal = scene.refusal(
+        "update", EnsembleID=scene.key, Ensemble=make_shop_ensemble(make_service(cores=1)), BaseVersion=1
+    )
     assert (refusal.status, refusal.code) == (409, "version_conflict")
     assert refusal.detail.endswith("is at version 2, which root has applied; they differ in web (image)")
-    assert not scene.apply(shop(service("web:2")), BaseVersion=1)["Changed"], (
+    assert not scene.apply(make_shop_ensemble(make_service("web:2")), BaseVersion=1)["Changed"], (
         "a repeated request is no conflict"
     )
 
 
 def test_version_applied_between_check_and_lock_is_not_overwritten(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     change = build_version_change(
-        scene.row, scene.alice, world.parse_or_refuse(shop(service(cores=1)))[0], source=""
+        scene.row, scene.alice, world.parse_or_refuse(make_shop_ensemble(make_service(cores=1)))[0], source=""
     )
-    scene.apply(shop(service("web:2")))
+    scene.apply(make_shop_ensemble(make_service("web:2")))
     with pytest.raises(Refusal, match="is at version 2"):
         apply_version_change(change, now=timezone.now())
 
 
 def test_deployment_name_resolves_among_the_callers_own_deployments(scene: Scene) -> None:
-    tree = shop(db=None)
+    tree = make_shop_ensemble(db=None)
     first = scene.ask("update/plan", Ensemble=tree)
     assert (first["ID"], first["Name"], fates(first), first["Fits"]) == ("", "shop", {"web": "comes"}, True)
     scene.run(tree)
@@ -179,14 +194,14 @@ def test_deployment_name_resolves_among_the_callers_own_deployments(scene: Scene
 
 
 def test_the_quota_counts_the_new_version_in_place_of_the_old(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     scene.ask("/dms/node/quota/set", scene.root, Identity="alice", Cores=0.75)
-    assert not scene.plan(shop(service(cores=1)))["Fits"]
+    assert not scene.plan(make_shop_ensemble(make_service(cores=1)))["Fits"]
     assert (
-        scene.refusal("update", EnsembleID=scene.key, Ensemble=shop(service(cores=1))).code
+        scene.refusal("update", EnsembleID=scene.key, Ensemble=make_shop_ensemble(make_service(cores=1))).code
         == "quota_exceeded"
     )
-    assert scene.apply(shop(service(cores=0.5)))["Changed"]
+    assert scene.apply(make_shop_ensemble(make_service(cores=0.5)))["Changed"]
 
 
 RESTART = "/dms/node/allocation/restart"
@@ -196,31 +211,34 @@ RESTART = "/dms/node/allocation/restart"
 def priced(scene: Scene) -> Scene:
     Node.objects.update(price={"amount": "1", "core": "4", "currency": "EUR"})
     scene.node.refresh_from_db()
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     return scene
 
 
 def test_plan_shows_the_price_of_the_whole_version_before_and_after(priced: Scene) -> None:
-    plan = priced.plan(shop(service(cores=0.5)))
+    plan = priced.plan(make_shop_ensemble(make_service(cores=0.5)))
     assert [plan[when]["words"] for when in ("PriceBefore", "PriceAfter")] == [
         "3 EUR an hour",
         "4 EUR an hour",
     ]
     assert plan["Lent"] is False
-    priced.apply(shop(service(cores=0.5)))
+    priced.apply(make_shop_ensemble(make_service(cores=0.5)))
     priced.work()
     assert sum_hourly_price(priced.row).words == "4 EUR an hour"
-    assert priced.plan(shop(service(cores=0.5), db=None))["PriceAfter"]["words"] == "3 EUR an hour"
+    assert (
+        priced.plan(make_shop_ensemble(make_service(cores=0.5), db=None))["PriceAfter"]["words"]
+        == "3 EUR an hour"
+    )
 
 
 def test_only_a_price_that_rises_above_the_limit_needs_an_agreement(priced: Scene) -> None:
     priced.ask("price/limit", Limit={"amount": "2", "currency": "EUR"})
     priced.ask("share", ID=priced.key, With="bob", Level="manage")
-    assert priced.apply(shop(service("web:2")), priced.bob)["Changed"]
-    dearer = {"EnsembleID": priced.key, "Ensemble": shop(service(cores=0.5))}
+    assert priced.apply(make_shop_ensemble(make_service("web:2")), priced.bob)["Changed"]
+    dearer = {"EnsembleID": priced.key, "Ensemble": make_shop_ensemble(make_service(cores=0.5))}
     assert priced.refusal("update", **dearer).detail == "it costs 4 EUR an hour; your limit is 2 EUR an hour"
     assert priced.refusal("update", priced.bob, Agreed=True, **dearer).code == "above_owners_limit"
-    unplaced = dearer | {"Ensemble": shop(service(cores=9))}
+    unplaced = dearer | {"Ensemble": make_shop_ensemble(make_service(cores=9))}
     assert "nobody knows the price" in priced.refusal("update", priced.bob, **unplaced).detail
     assert priced.ask("update", Agreed=True, **dearer)["Changed"]
 
@@ -254,8 +272,8 @@ def test_a_completed_task_of_an_ended_deployment_runs_again_only_if_it_has_chang
     scene: Scene, second: str
 ) -> None:
     def tasks(image: str) -> dict[str, Any]:
-        return world.ensemble(
-            {"first": service() | {"type": "task"}, "second": service(image) | {"type": "task"}}
+        return world.make_ensemble(
+            {"first": make_service() | {"type": "task"}, "second": make_service(image) | {"type": "task"}}
         )
 
     scene.run(tasks(second))

@@ -11,7 +11,7 @@ from deployments.operations.change.rules.difference import Difference, add_downt
 from deployments.operations.change.rules.fields import diff_fields
 from dmsweb.cli.change.differences import format_difference_lines
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import service, shop
+from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
 
 
 def between(before: dict[str, Any], after: dict[str, Any]) -> Difference:
@@ -24,11 +24,13 @@ def lines(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
 
 
 def test_each_changed_field_is_listed_with_old_and_new_value() -> None:
-    old = service(environment=["A=1", "B=2", "C=3"], cmd=["run", "a b"], more={"max_runtime": "1h"})
-    new = service("web:2", environment=["A=1", "B=", "D=4"], cmd=["run", "c"], more={"max_runtime": "2h"})
+    old = make_service(environment=["A=1", "B=2", "C=3"], cmd=["run", "a b"], more={"max_runtime": "1h"})
+    new = make_service(
+        "web:2", environment=["A=1", "B=", "D=4"], cmd=["run", "c"], more={"max_runtime": "2h"}
+    )
     new["resources"]["ram"]["size"] = "1GiB"
-    after = shop(new, cache=service()) | {"metadata": {"name": "shop", "stage": "live"}}
-    assert sorted(lines(shop(old, queue=service()), after)) == sorted(
+    after = make_shop_ensemble(new, cache=make_service()) | {"metadata": {"name": "shop", "stage": "live"}}
+    assert sorted(lines(make_shop_ensemble(old, queue=make_service()), after)) == sorted(
         [
             "~ web changes",
             "    image: web:1 -> web:2",
@@ -62,25 +64,32 @@ def test_each_changed_field_is_listed_with_old_and_new_value() -> None:
     ],
 )
 def test_secret_looking_field_is_listed_without_its_value(params: dict[str, Any]) -> None:
-    for found in (between(shop(), shop(service(**params))), between(shop(service(**params)), shop())):
+    for found in (
+        between(make_shop_ensemble(), make_shop_ensemble(make_service(**params))),
+        between(make_shop_ensemble(make_service(**params)), make_shop_ensemble()),
+    ):
         assert found.allocations[0].members
         assert "hunter2" not in repr(found)
 
 
 def test_the_name_of_a_secret_is_shown() -> None:
-    before, after = (shop(service(environment=[f"PASSWORD=${{secret:{name}}}"])) for name in "AB")
+    before, after = (
+        make_shop_ensemble(make_service(environment=[f"PASSWORD=${{secret:{name}}}"])) for name in "AB"
+    )
     assert "    secret_environment.PASSWORD: ${secret:A} -> ${secret:B}" in lines(before, after)
 
 
 def test_public_port_causes_downtime_unless_the_order_is_start_first() -> None:
     def public(web: Any) -> dict[str, Any]:
-        tree = shop(web)
+        tree = make_shop_ensemble(web)
         tree["nodes"]["here"]["ports"] = [{"public": 8080, "private": 80, "allocation": "web"}]
         return tree
 
     def gap(**update: str) -> tuple[str, str]:
         more = {"update": update} if update else {}
-        web = between(public(service(more=more)), public(service("web:2", more=more))).allocations[0]
+        web = between(public(make_service(more=more)), public(make_service("web:2", more=more))).allocations[
+            0
+        ]
         return web.gap, web.hint
 
     assert gap() == ("only one instance can hold its public port", "`order: start-first` avoids it")
@@ -89,8 +98,8 @@ def test_public_port_causes_downtime_unless_the_order_is_start_first() -> None:
 
 
 def test_the_order_of_allocations_is_no_difference() -> None:
-    tree = shop()
-    turned = world.ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
+    tree = make_shop_ensemble()
+    turned = world.make_ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
     assert not between(tree, turned)
 
 

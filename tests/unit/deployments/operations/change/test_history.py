@@ -13,7 +13,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version import selectors, services
 from dmsweb.accounts.token.services import create_api_token
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -24,12 +24,12 @@ def image(scene: Scene) -> str:
 
 def go_through(scene: Scene, *images: str) -> None:
     for one in images:
-        scene.apply(shop(service(one)))
+        scene.apply(make_shop_ensemble(make_service(one)))
         scene.work()
 
 
 def test_rollback_skips_versions_that_were_never_up(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     assert scene.refusal("update/rollback", ID=scene.key).code == "no_earlier_version"
     go_through(scene, "web:2", "broken", "web:4")
     plan = scene.ask("update/plan", ID=scene.key)
@@ -53,7 +53,7 @@ def test_rollback_skips_versions_that_were_never_up(scene: Scene) -> None:
 
 
 def test_stopped_deployment_rolls_back_to_its_last_running_version(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     database = scene.row.allocations.get(name="db").pk
     scene.ask("shutdown", ID=scene.key)
     scene.work()
@@ -63,8 +63,8 @@ def test_stopped_deployment_rolls_back_to_its_last_running_version(scene: Scene)
 
 
 def test_a_deployment_that_never_ran_launches_each_version_as_a_whole(scene: Scene) -> None:
-    scene.run(shop(service("broken")))
-    scene.apply(shop(service("broken", cores=1)))
+    scene.run(make_shop_ensemble(make_service("broken")))
+    scene.apply(make_shop_ensemble(make_service("broken", cores=1)))
     scene.work()
     assert (scene.row.status, scene.history()) == ("Failed", [(2, "ended"), (1, "superseded")])
     scene.row.bid_requests.update(created_at=scene.row.created_at - timedelta(minutes=1))  # no pause
@@ -73,9 +73,9 @@ def test_a_deployment_that_never_ran_launches_each_version_as_a_whole(scene: Sce
 
 
 def test_rollback_during_a_rollback_changes_nothing(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     go_through(scene, "web:2")
-    scene.apply(shop(service("web:3")))
+    scene.apply(make_shop_ensemble(make_service("web:3")))
     scene.row.updates.filter(state="rolling").update(state="undoing")
     services.activate_version(scene.row, scene.row.versions.get(number=2))
     assert not scene.ask("update/rollback", ID=scene.key)["Changed"]
@@ -86,7 +86,7 @@ def rest(scene: Scene, who: str) -> Client:
 
 
 def test_viewers_cannot_read_values_of_old_versions(scene: Scene) -> None:
-    scene.run(shop(service(environment=["DSN=hunter2"])))
+    scene.run(make_shop_ensemble(make_service(environment=["DSN=hunter2"])))
     go_through(scene, "web:1")
     address = f"/api/v1/versions/{scene.row.versions.get(number=1).pk}/"
 
@@ -100,11 +100,11 @@ def test_viewers_cannot_read_values_of_old_versions(scene: Scene) -> None:
 
 
 def test_rest_applies_a_version_and_reports_its_update(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     client = rest(scene, "alice")
 
     def put(name: str) -> Any:
-        body = {"ensemble": shop(service(name)), "base_version": 1, "note": "faster"}
+        body = {"ensemble": make_shop_ensemble(make_service(name)), "base_version": 1, "note": "faster"}
         return client.put("/api/v1/deployments/shop/", body, content_type="application/json")
 
     document = put("web:2").json()
@@ -135,7 +135,7 @@ def test_retention_keeps_versions_needed_by_instances_and_rollbacks(
 ) -> None:
     for module in (selectors, services):
         monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, versions_max=2, versions_kept=2))
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     go_through(scene, "web:2", "web:3", "web:4", "web:5", "web:6", *["broken"] * 3)
     scene.row.instances.update(replaces=None)
     scene.row.instances.filter(current=False).delete()

@@ -9,7 +9,7 @@ from deployments.models import Deployment
 from deployments.spec.ensemble.model import NETWORK_VOLUMES
 from deployments.spec.translate import translate_compose
 from tests.unit.deployments.operations.change.conftest import Scene
-from tests.unit.deployments.updating import played
+from tests.unit.deployments.updating import run_until_settled
 
 pytestmark = pytest.mark.slow
 COMPOSE = """
@@ -52,7 +52,7 @@ def test_new_work_with_a_network_share_is_refused_with_an_alternative(
 
 def test_share_is_refused_only_once_a_service_mounts_it(scene: Scene) -> None:
     scene.ask("new", Ensemble=translate_project(mounted="local"))
-    played(Deployment.objects.get())
+    run_until_settled(Deployment.objects.get())
     with pytest.raises(Refusal, match="NFS or CIFS"):
         scene.ask("update", EnsembleID="shop", Ensemble=translate_project())
 
@@ -60,7 +60,7 @@ def test_share_is_refused_only_once_a_service_mounts_it(scene: Scene) -> None:
 def test_existing_deployment_with_a_share_can_be_updated_started_and_rolled_back(scene: Scene) -> None:
     def play(behavior: str, **fields: object) -> list[tuple[str, str]]:
         scene.ask(behavior, **fields)
-        played(deployment := Deployment.objects.get())
+        run_until_settled(deployment := Deployment.objects.get())
         return [(row.workload.image, row.pk) for row in deployment.instances.filter(status="running")]
 
     first = play("new", Ensemble=translate_as_release_0_4())

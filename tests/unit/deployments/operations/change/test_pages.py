@@ -13,9 +13,9 @@ from deployments.models import Part
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
-from tests.support.random_words import without_random_words
+from tests.support.random_words import strip_random_words
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def field(name: str, before: str, after: str) -> dict[str, str]:
 
 @pytest.fixture
 def pages(scene: Scene) -> Pages:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     return Pages(scene)
 
 
@@ -92,19 +92,25 @@ def test_invalid_value_is_reported_and_kept_in_the_form(
 
 
 def test_a_version_that_does_not_fit_cannot_be_applied_from_its_review(pages: Pages) -> None:
-    page = pages.post("change/", source=text(shop(service(cores=900))), base=1).content.decode()
+    page = pages.post(
+        "change/", source=text(make_shop_ensemble(make_service(cores=900))), base=1
+    ).content.decode()
     assert "Why it does not fit" in page and 'name="apply"' not in page
 
 
 def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) -> None:
     Node.objects.update(price={"amount": "1", "core": "4", "currency": "EUR"})
     scene.node.refresh_from_db()
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
 
     def review() -> str:
-        return Pages(scene).post("change/", source=text(shop(service(cores=0.5))), base=1).content.decode()
+        return (
+            Pages(scene)
+            .post("change/", source=text(make_shop_ensemble(make_service(cores=0.5))), base=1)
+            .content.decode()
+        )
 
-    assert "EUR" not in without_random_words(review())
+    assert "EUR" not in strip_random_words(review())
     lent = world.make_node()
     Node.objects.filter(pk=lent.pk).update(site="did:key:zother")
     Part.objects.create(deployment=scene.row, site="did:key:zother", epoch=1)
@@ -124,25 +130,25 @@ def test_draft_merges_a_version_applied_meanwhile(scene: Scene, pages: Pages) ->
 
 def test_draft_is_kept_unchanged_on_a_conflicting_edit(scene: Scene, pages: Pages) -> None:
     mine = scene.row.source.replace("web:1", "web:2")
-    scene.apply(shop(service("web:3")), scene.root)
+    scene.apply(make_shop_ensemble(make_service("web:3")), scene.root)
     shown = pages.post("change/", source=mine, base=1)
     assert shown.context["draft"].text == mine
     assert "would undo" in shown.content.decode() and "<del>web:3</del>" in shown.content.decode()
 
 
 def test_a_failed_version_shows_why_until_a_later_one_comes(scene: Scene, pages: Pages) -> None:
-    scene.apply(shop(service("broken")))
+    scene.apply(make_shop_ensemble(make_service("broken")))
     scene.work()
     assert "Version 2 failed, and version 1 is back" in pages.get()
     assert "broken" in pages.get("change/?from=2")
-    scene.apply(shop(service("web:2")))
+    scene.apply(make_shop_ensemble(make_service("web:2")))
     scene.work()
     assert 'id="update"' not in pages.get()
 
 
 def test_stale_button_of_an_earlier_update_does_not_affect_the_newer_one(scene: Scene, pages: Pages) -> None:
-    scene.apply(shop(service("web:2")))
-    scene.apply(shop(service("web:3")))
+    scene.apply(make_shop_ensemble(make_service("web:2")))
+    scene.apply(make_shop_ensemble(make_service("web:3")))
     pages.post("update/", 302, act="cancel", version=2)
     assert scene.history()[0] == (3, "updating")
     pages.post("update/", 302, act="cancel", version=3)
@@ -150,7 +156,7 @@ def test_stale_button_of_an_earlier_update_does_not_affect_the_newer_one(scene: 
 
 
 def test_rollback_review_warns_that_volumes_are_not_reverted(scene: Scene, pages: Pages) -> None:
-    scene.apply(shop(service("web:2")))
+    scene.apply(make_shop_ensemble(make_service("web:2")))
     scene.work()
     assert "/rollback/1/" in pages.get("versions/")
     assert "does not undo what was written to volumes" in pages.get("rollback/1/")
@@ -168,9 +174,9 @@ def test_unknown_version_returns_404(pages: Pages, path: str) -> None:
 
 
 def test_viewer_gets_no_buttons_and_no_earlier_values(scene: Scene, pages: Pages) -> None:
-    scene.apply(shop(service(environment=["OLD=taken-out"])))
+    scene.apply(make_shop_ensemble(make_service(environment=["OLD=taken-out"])))
     scene.work()
-    scene.apply(shop(service("web:2")))
+    scene.apply(make_shop_ensemble(make_service("web:2")))
     scene.ask("share", ID=scene.key, With="bob", Level="see")
     bob = Pages(scene, "bob")
     assert "Update from version 2 to 3" in bob.get()
@@ -182,7 +188,7 @@ def test_viewer_gets_no_buttons_and_no_earlier_values(scene: Scene, pages: Pages
 
 def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
     scene.ask("secret/set", Name="KEY", Secret="open-sesame")
-    source = text(shop(service(environment=["KEY=${secret:KEY}"])))
+    source = text(make_shop_ensemble(make_service(environment=["KEY=${secret:KEY}"])))
     review = pages.post("change/", source=source, base=1).content.decode()
     pages.post("change/", 302, source=source, base=1, apply=1)
     for page in (review, pages.get("settings/"), pages.get("change/"), pages.get("versions/")):
@@ -193,7 +199,7 @@ def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
 def test_move_page_offers_other_sites_only_to_users_who_may_see_them(scene: Scene, pages: Pages) -> None:
     Peer.objects.create(did="did:key:z6MkLab", name="the lab")
     assert "the lab" not in pages.get("move/")
-    scene.key = scene.ask("new", scene.root, Ensemble=shop(), Name="other")["EnsembleID"]
+    scene.key = scene.ask("new", scene.root, Ensemble=make_shop_ensemble(), Name="other")["EnsembleID"]
     scene.work()
     assert "the lab" in Pages(scene, "root").get("move/")
 

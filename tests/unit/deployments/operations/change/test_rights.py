@@ -15,7 +15,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow
@@ -31,10 +31,10 @@ def shared(scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sce
     for name in ("SHOP", "BANK", "login.reg.example", "login.docker.io"):
         scene.ask("secret/set", Name=name, Secret="alice:value")
     login = {"username": "alice", "password": "${secret:BANK}"}
-    diary = service("other.example/diary:1", registry_login=login, more={"volumes": ["shop_diary:/d"]})
-    scene.run(world.ensemble({"diary": diary}))
+    diary = make_service("other.example/diary:1", registry_login=login, more={"volumes": ["shop_diary:/d"]})
+    scene.run(world.make_ensemble({"diary": diary}))
     mounts = {"volumes": [{"type": "local", "src": "fonts", "mount_destination": "/f", "read_only": True}]}
-    scene.run(shop(service(f"{APP}:1", more=mounts, **KNOWN)))
+    scene.run(make_shop_ensemble(make_service(f"{APP}:1", more=mounts, **KNOWN)))
     scene.ask("share", ID=scene.key, With="bob", Level="manage")
     return scene
 
@@ -53,24 +53,24 @@ def volume(src: str, **more: Any) -> dict[str, Any]:
 
 
 BEYOND = {
-    "the secret BANK": service(environment=["A=${secret:BANK}"]),
-    "the secret BANC": service(
+    "the secret BANK": make_service(environment=["A=${secret:BANK}"]),
+    "the secret BANC": make_service(
         files=[{"path": "/s", "secret": "BANC"}]
     ),  # it does not exist, which stays unsaid
-    "the secret login.reg.example": service(environment=["A=${secret:login.reg.example}"]),
-    "the registry login login.reg.example": service(
+    "the secret login.reg.example": make_service(environment=["A=${secret:login.reg.example}"]),
+    "the registry login login.reg.example": make_service(
         "evil.example/a", registry_login={"secret": "login.reg.example"}
     ),
-    "the volume shop_diary": service(more=volume("shop_diary")),
-    "the volume future": service(more=volume("future")),
-    "the volume fonts": service(more=volume("fonts")),
-    "the volume /etc": service(more=volume("/etc")),
-    "the image reg.example/alice/other": service("reg.example/alice/other:1"),
-    "the image docker.io/alice/private": service("index.docker.io/alice/private"),
-    "the image other.example/diary": service("other.example/diary@sha256:" + "1" * 64),
-    "the image dms-build.local/diary": service("dms-build.local/diary:abc"),
-    "the image sha256:abcd": service("sha256:abcd"),
-    "the allowance privileged": service(privileged=True),
+    "the volume shop_diary": make_service(more=volume("shop_diary")),
+    "the volume future": make_service(more=volume("future")),
+    "the volume fonts": make_service(more=volume("fonts")),
+    "the volume /etc": make_service(more=volume("/etc")),
+    "the image reg.example/alice/other": make_service("reg.example/alice/other:1"),
+    "the image docker.io/alice/private": make_service("index.docker.io/alice/private"),
+    "the image other.example/diary": make_service("other.example/diary@sha256:" + "1" * 64),
+    "the image dms-build.local/diary": make_service("dms-build.local/diary:abc"),
+    "the image sha256:abcd": make_service("sha256:abcd"),
+    "the allowance privileged": make_service(privileged=True),
 }
 
 
@@ -80,13 +80,15 @@ def test_collaborator_cannot_add_resources_of_the_owner(shared: Scene, guest: st
     who = getattr(shared, guest, token)
     for what, one in BEYOND.items():
         for verb, key in (("update", "EnsembleID"), ("update/plan", "ID")):
-            refusal = shared.refusal(verb, who, Ensemble=shop(one), **{key: shared.key})
+            refusal = shared.refusal(verb, who, Ensemble=make_shop_ensemble(one), **{key: shared.key})
             assert f"only alice may add {what} to shop" in [reason.message for reason in refusal.reasons]
     assert len(shared.history()) == 1
 
 
 def test_collaborator_can_reuse_existing_resources_and_add_unowned_ones(shared: Scene) -> None:
-    tree = shop(service(f"{APP}:2", **KNOWN), cache=service("redis:7", more=volume("shop_cache")))
+    tree = make_shop_ensemble(
+        make_service(f"{APP}:2", **KNOWN), cache=make_service("redis:7", more=volume("shop_cache"))
+    )
     shared.apply(tree, shared.bob)
     shared.work()
     rows = {row.name: row for row in shared.row.allocations}
@@ -98,16 +100,16 @@ def test_collaborator_can_reuse_existing_resources_and_add_unowned_ones(shared: 
 def test_collaborator_can_retry_a_new_volume_after_a_failure(
     shared: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shared.apply(shop(service("broken", more=volume("shop_new"))), shared.bob)
+    shared.apply(make_shop_ensemble(make_service("broken", more=volume("shop_new"))), shared.bob)
     shared.work()
     monkeypatch.setattr(WORKER_INTERFACES, "volumes", lambda did: ["shop_new", "shop_old"])
-    assert shared.plan(shop(service(more=volume("shop_new"))), shared.bob)["Changed"]
-    with_old = shop(service(more=volume("shop_old")))
+    assert shared.plan(make_shop_ensemble(make_service(more=volume("shop_new"))), shared.bob)["Changed"]
+    with_old = make_shop_ensemble(make_service(more=volume("shop_old")))
     assert shared.refusal("update/plan", shared.bob, ID=shared.key, Ensemble=with_old).status == 403
 
 
 def test_collaborator_cannot_restore_a_removed_secret_by_rollback(shared: Scene) -> None:
-    shared.apply(shop(service(f"{APP}:1")))
+    shared.apply(make_shop_ensemble(make_service(f"{APP}:1")))
     shared.work()
     assert "the secret SHOP" in shared.refusal("update/rollback", shared.bob, ID=shared.key).detail
     assert shared.ask("update/rollback", ID=shared.key)["Changed"]
@@ -115,10 +117,12 @@ def test_collaborator_cannot_restore_a_removed_secret_by_rollback(shared: Scene)
 
 def test_collaborator_builds_only_from_their_own_uploads(shared: Scene, tmp_path: Path) -> None:
     hers = uploaded(shared.alice, tmp_path, "FROM alpine\nRUN echo diary")
-    refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=shop(service(build=hers)))
+    refusal = shared.refusal(
+        "update", shared.bob, EnsembleID=shared.key, Ensemble=make_shop_ensemble(make_service(build=hers))
+    )
     assert refusal.code == "files_missing"
     his = uploaded(shared.bob, tmp_path, "FROM alpine")
-    shared.apply(shop(service(build=his)), shared.bob)
+    shared.apply(make_shop_ensemble(make_service(build=his)), shared.bob)
     assert get_upload_store(shared.alice).has_bundle(his)
 
 
@@ -135,13 +139,13 @@ def test_collaborator_builds_only_from_their_own_uploads(shared: Scene, tmp_path
 def test_dockerfile_of_a_collaborator_cannot_use_private_images(
     shared: Scene, tmp_path: Path, dockerfile: str
 ) -> None:
-    tree = shop(service(build=uploaded(shared.bob, tmp_path, dockerfile)))
+    tree = make_shop_ensemble(make_service(build=uploaded(shared.bob, tmp_path, dockerfile)))
     refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=tree)
     assert any("may add the image" in reason.message for reason in refusal.reasons)
 
 
 def test_update_continues_after_its_author_loses_access(shared: Scene) -> None:
-    shared.apply(shop(service(f"{APP}:2", **KNOWN)), shared.bob)
+    shared.apply(make_shop_ensemble(make_service(f"{APP}:2", **KNOWN)), shared.bob)
     shared.ask("share", ID=shared.key, With="bob", Level="use")
     for verb in ("update/cancel", "update/promote", "update/rollback", "update/plan"):
         assert shared.refusal(verb, shared.bob, ID=shared.key).status == 403
@@ -151,7 +155,7 @@ def test_update_continues_after_its_author_loses_access(shared: Scene) -> None:
 
 def test_collaborator_cannot_move_a_volume_to_another_machine(shared: Scene) -> None:
     def on(peer: str) -> dict[str, Any]:
-        tree = shop(service(f"{APP}:1"))
+        tree = make_shop_ensemble(make_service(f"{APP}:1"))
         tree["nodes"]["here"]["peer"] = peer
         return {"ID": shared.key, "Ensemble": tree}
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
 
 def release(number):
-    migrate = service(f"web:{number}") | {"type": "task"}
-    return shop(service(f"web:{number}"), migrate=migrate)
+    migrate = make_service(f"web:{number}") | {"type": "task"}
+    return make_shop_ensemble(make_service(f"web:{number}"), migrate=migrate)
 
 
 def scaled_after_a_release(scene: Scene) -> None:

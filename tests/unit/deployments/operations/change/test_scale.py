@@ -10,7 +10,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ def running(scene: Scene) -> dict[str, str]:
 
 
 def test_scaling_keeps_the_first_replica_and_other_services_running(scene: Scene) -> None:
-    scene.run(shop(proxy=service(more={"depends_on": ["web"]})))
+    scene.run(make_shop_ensemble(proxy=make_service(more={"depends_on": ["web"]})))
     first = running(scene)
     assert scale(scene, web=3)["Version"] == 2
     three = running(scene)
@@ -66,7 +66,7 @@ def test_changed_scale_in_a_compose_file_keeps_existing_replicas(scene: Scene) -
 
 
 def test_service_scales_up_again_from_zero_replicas(scene: Scene) -> None:
-    scene.run(shop(proxy=service(more={"depends_on": ["web"]})))
+    scene.run(make_shop_ensemble(proxy=make_service(more={"depends_on": ["web"]})))
     before = serialize_ensemble(load_version_ensemble(scene.row.version_id))["V1"]["allocations"]["proxy"]
     scale(scene, web=0, proxy=2)
     assert running(scene).keys() == {"db", "proxy", "proxy-2"}
@@ -91,14 +91,14 @@ def test_scaling_keeps_the_comments_of_the_source_text(scene: Scene) -> None:
 
 
 def test_scaling_keeps_options_added_by_the_site(scene: Scene) -> None:
-    scene.key = scene.ask("new", Ensemble=shop(), MaxRuntimeSeconds=3600)["EnsembleID"]
+    scene.key = scene.ask("new", Ensemble=make_shop_ensemble(), MaxRuntimeSeconds=3600)["EnsembleID"]
     scene.work()
     scale(scene, web=2)
     assert load_version_ensemble(scene.row.version_id).max_runtime_s == 3600
 
 
 def test_spread_replica_gets_its_own_node_and_the_first_stays(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     plan = scene.ask("update/plan", ID=scene.key, Replicas={"web": 2}, Spread=True)
     assert plan["Notes"] == []
     first = running(scene)
@@ -108,8 +108,8 @@ def test_spread_replica_gets_its_own_node_and_the_first_stays(scene: Scene) -> N
 
 
 def test_scaling_does_not_promote_a_canary(scene: Scene) -> None:
-    scene.run(shop(service(more={"replicas": 2})))
-    scene.apply(shop(service("web:2", more={"replicas": 2})), Canary=1)
+    scene.run(make_shop_ensemble(make_service(more={"replicas": 2})))
+    scene.apply(make_shop_ensemble(make_service("web:2", more={"replicas": 2})), Canary=1)
     scene.work()
     assert scene.refusal("update/scale", ID=scene.key, Replicas={"web": 3}).code == "update_undecided"
 
@@ -126,6 +126,6 @@ def test_scaling_does_not_promote_a_canary(scene: Scene) -> None:
     ],
 )
 def test_invalid_replica_counts_create_no_version(scene: Scene, replicas: dict[str, Any], code: str) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     assert scene.refusal("update/scale", ID=scene.key, Replicas=replicas).code == code
     assert scene.row.versions.count() == 1

@@ -7,7 +7,7 @@ import pytest
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +19,7 @@ def plan_of(scene: Scene, **replicas: int):
 
 
 def test_second_volume_writer_needs_confirmation_and_the_third_does_not(scene: Scene) -> None:
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     assert not plan_of(scene, web=2)["SecondWriter"]
     plan = plan_of(scene, db=2)
     assert plan["SecondWriter"] and "the volume shop_data together" in plan["Notes"][-1]
@@ -31,15 +31,15 @@ def test_second_volume_writer_needs_confirmation_and_the_third_does_not(scene: S
 
 
 def test_first_version_with_two_volume_writers_needs_confirmation(scene: Scene) -> None:
-    tree = shop(db=service(more={"volume": [DATA], "replicas": 2}))
+    tree = make_shop_ensemble(db=make_service(more={"volume": [DATA], "replicas": 2}))
     assert scene.ask("update/plan", Ensemble=tree)["SecondWriter"]
     assert "together" in str(scene.ask("new", Ensemble=tree)["Warnings"])
 
 
 def test_marking_a_volume_shared_replaces_nothing_and_ends_the_warning(scene: Scene) -> None:
-    scene.run(shop(db=service(more={"volume": [DATA]})))
+    scene.run(make_shop_ensemble(db=make_service(more={"volume": [DATA]})))
     before = scene.row.allocations.get(name="db").pk
-    scene.apply(shop(db=service(more={"volume": [DATA | {"shared": True}]})))
+    scene.apply(make_shop_ensemble(db=make_service(more={"volume": [DATA | {"shared": True}]})))
     scene.work()
     assert scene.row.allocations.get(name="db").pk == before
     assert not plan_of(scene, db=2)["SecondWriter"]

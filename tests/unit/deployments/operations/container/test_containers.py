@@ -168,7 +168,7 @@ def test_stop_refuses_ended_and_ambiguous_containers_with_a_reason(place: Place)
         place.ask(place.alice, "stop", ExecutionID="web")
     assert first.execution_id in refused.value.hint
     assert second.execution_id in refused.value.hint
-    world.ended(first, "exit_code", 1)
+    world.report_ended(first, "exit_code", 1)
     with pytest.raises(Refusal, match="does not run: it is failed"):
         place.ask(place.alice, "stop", ExecutionID=first.execution_id)
 
@@ -225,8 +225,8 @@ def test_container_name_is_derived_from_image_or_command() -> None:
 
 
 def test_one_of_several_allocations_is_stopped_alone(place: Place) -> None:
-    tree_of_two = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
-    deployment = world.submit(place.node, place.alice, tree_of_two)
+    tree_of_two = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
+    deployment = world.submit_ensemble(place.node, place.alice, tree_of_two)
     deployment_advance(deployment.pk)
     one, two = deployment.allocations.order_by("name")
     assert world.started(one)

@@ -19,8 +19,8 @@ from deployments.models import HookCall
 from deployments.operations.hook.redeploy import list_due_hooks, process_hook_calls
 from deployments.storage.files.services import get_upload_store
 from dmsweb.home import Home
-from tests.support.git_server import git, serving
-from tests.unit.deployments.operations.change.conftest import Scene, scene, service, shop
+from tests.support.git_server import run_git, serve_repositories
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble, scene
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 __all__ = ["scene"]
@@ -28,7 +28,7 @@ TOKEN = "the-token-of-alice"
 
 
 @dataclass
-class Hooked:
+class HookedDeployment:
     scene: Scene
     folder: Path
     url: str
@@ -40,12 +40,12 @@ class Hooked:
 
     def commit(self, text: str) -> None:
         (self.folder / "page").write_text(text)
-        git(self.folder, "add", ".")
-        git(self.folder, "commit", "-qm", text)
+        run_git(self.folder, "add", ".")
+        run_git(self.folder, "commit", "-qm", text)
 
     def tree(self, place: str = "#main") -> dict[str, Any]:
         digest = self.scene.ask("files/git", Address=self.url + place)["Bundle"]
-        return shop(service(files=[{"path": "/site", "bundle": digest}]))
+        return make_shop_ensemble(make_service(files=[{"path": "/site", "bundle": digest}]))
 
     def hook(self, verb: str = "new", who: Any = None, *, pull: bool = False) -> None:
         self.path = self.scene.ask(f"update/hook/{verb}", who, ID=self.scene.key, Pull=pull)["Path"]
@@ -79,15 +79,17 @@ class Hooked:
 
 
 @pytest.fixture
-def hooked(scene: Scene, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: Path) -> Iterator[Hooked]:
+def hooked(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: Path
+) -> Iterator[HookedDeployment]:
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
     cache.clear()
     shutil.copytree(settings.DMS_HOME.root / "secrets", tmp_path / "home" / "secrets")
     settings.DMS_HOME = Home(tmp_path / "home")
     (folder := tmp_path / "shop").mkdir()
-    git(folder, "init", "-q", "-b", "main")
-    with serving(tmp_path, login=f"git:{TOKEN}") as url:
-        made = Hooked(scene, folder, f"{url}/shop/.git")
+    run_git(folder, "init", "-q", "-b", "main")
+    with serve_repositories(tmp_path, login=f"git:{TOKEN}") as url:
+        made = HookedDeployment(scene, folder, f"{url}/shop/.git")
         made.commit("first")
         scene.ask("secret/set", Name=made.secret, Secret=f"{TOKEN}\n")
         scene.run(made.tree())

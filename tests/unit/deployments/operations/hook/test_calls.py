@@ -16,17 +16,17 @@ from deployments.operations.hook import calls, redeploy
 from deployments.operations.hook.next_version import build_hook_change
 from deployments.storage.files.services import list_file_digests_in_use
 from node.notice.models import Notice
-from tests.support.git_server import git
+from tests.support.git_server import run_git
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import Scene, service, shop
-from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import played
+from tests.unit.deployments.updating import run_until_settled
 
 pytestmark = pytest.mark.slow
 
 
-def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None:
+def test_a_push_replaces_only_the_service_with_the_files(hooked: HookedDeployment) -> None:
     scene, before = hooked.scene, hooked.scene.row.allocations.get(name="db").pk
     hooked.commit("second")
     assert hooked.push().status_code == 202
@@ -35,7 +35,7 @@ def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None
     scene.work()
     assert (hooked.page(), scene.history()[0]) == ("second", (2, "up"))
     assert scene.row.allocations.get(name="db").pk == before
-    commit = git(hooked.folder, "rev-parse", "HEAD")[:12]
+    commit = run_git(hooked.folder, "rev-parse", "HEAD")[:12]
     assert scene.row.version.note == f"by its hook, GitHub: push of main; commit {commit}"
     assert not scene.plan(scene.row.source)["Changed"]  # type: ignore[arg-type]
     hooked.call()
@@ -46,8 +46,8 @@ def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None
     ]
 
 
-def test_the_hook_follows_the_branch_of_the_wanted_version(hooked: Hooked) -> None:
-    git(hooked.folder, "branch", "stable")
+def test_the_hook_follows_the_branch_of_the_wanted_version(hooked: HookedDeployment) -> None:
+    run_git(hooked.folder, "branch", "stable")
     assert hooked.push("stable").json()["reason"] == "the deployment follows only main"
     tree = hooked.tree("#stable")
     assert f"the same files, now from {hooked.url}#stable" in str(hooked.scene.plan(tree)["Difference"])
@@ -55,7 +55,7 @@ def test_the_hook_follows_the_branch_of_the_wanted_version(hooked: Hooked) -> No
     assert [hooked.push(branch).status_code for branch in ("main", "stable")] == [200, 202]
 
 
-def test_calls_during_an_update_wait_and_make_one_version(hooked: Hooked) -> None:
+def test_calls_during_an_update_wait_and_make_one_version(hooked: HookedDeployment) -> None:
     for text in ("second", "third", "fourth"):
         hooked.commit(text)
         hooked.push()
@@ -80,7 +80,7 @@ def after_fetch(monkeypatch: pytest.MonkeyPatch, happen: Any) -> None:
 
 
 def test_push_during_the_fetch_is_processed_separately(
-    hooked: Hooked, monkeypatch: pytest.MonkeyPatch
+    hooked: HookedDeployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     after_fetch(monkeypatch, lambda: (hooked.commit("late"), hooked.push()))
     hooked.push()
@@ -90,10 +90,10 @@ def test_push_during_the_fetch_is_processed_separately(
 
 
 def test_version_applied_by_a_user_during_the_fetch_is_kept(
-    hooked: Hooked, monkeypatch: pytest.MonkeyPatch
+    hooked: HookedDeployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scene, tree = hooked.scene, hooked.tree()
-    tree["allocations"]["cache"] = service("cache:1")
+    tree["allocations"]["cache"] = make_service("cache:1")
     tree["nodes"]["here"]["allocations"].append("cache")
     after_fetch(monkeypatch, lambda: (scene.apply(tree), scene.work()))
     hooked.commit("second")
@@ -104,7 +104,7 @@ def test_version_applied_by_a_user_during_the_fetch_is_kept(
     assert "cache" in load_version_ensemble(scene.row.version_id).allocations
 
 
-def test_hook_call_survives_a_worker_crash(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hook_call_survives_a_worker_crash(hooked: HookedDeployment, monkeypatch: pytest.MonkeyPatch) -> None:
     def die() -> None:
         raise KeyboardInterrupt
 
@@ -117,7 +117,7 @@ def test_hook_call_survives_a_worker_crash(hooked: Hooked, monkeypatch: pytest.M
     assert (hooked.states(), hooked.page()) == (["applied"], "second")
 
 
-def test_failed_hook_call_is_retried_and_notified_once(hooked: Hooked) -> None:
+def test_failed_hook_call_is_retried_and_notified_once(hooked: HookedDeployment) -> None:
     hooked.scene.ask("secret/set", Name=hooked.secret, Secret="expired")
     hooked.commit("second")
     for delivery in "ab":
@@ -137,7 +137,7 @@ def test_failed_hook_call_is_retried_and_notified_once(hooked: Hooked) -> None:
     assert hooked.push(delivery="a").json()["reason"] == "it repeats an earlier delivery"
 
 
-def test_a_call_waits_until_a_stopped_deployment_is_started(hooked: Hooked) -> None:
+def test_a_call_waits_until_a_stopped_deployment_is_started(hooked: HookedDeployment) -> None:
     scene = hooked.scene
     scene.ask("shutdown", ID=scene.key)
     hooked.commit("second")
@@ -152,22 +152,22 @@ def test_a_call_waits_until_a_stopped_deployment_is_started(hooked: Hooked) -> N
     assert (scene.row.status, hooked.page()) == ("Running", "second")
 
 
-def test_a_call_starts_a_sleeping_deployment(hooked: Hooked) -> None:
+def test_a_call_starts_a_sleeping_deployment(hooked: HookedDeployment) -> None:
     scene = hooked.scene
     scene.apply(hooked.tree() | {"sleep_after": "30m"})
-    played(scene.row)
+    run_until_settled(scene.row)
     fall_asleep(scene.row)
     hooked.commit("second")
     hooked.push()
     hooked.sweep()
-    played(scene.row)
+    run_until_settled(scene.row)
     assert (hooked.states(), scene.row.status, hooked.page()) == (["applied"], "Running", "second")
 
 
-def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: Hooked) -> None:
+def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: HookedDeployment) -> None:
     scene = hooked.scene
-    task = world.ensemble({"web": hooked.tree()["allocations"]["web"] | {"type": "task"}})
-    scene.key = world.submit(scene.node, scene.alice, task, max_runtime_s=90).pk
+    task = world.make_ensemble({"web": hooked.tree()["allocations"]["web"] | {"type": "task"}})
+    scene.key = world.submit_ensemble(scene.node, scene.alice, task, max_runtime_s=90).pk
     scene.work()
     assert scene.row.outcome == "completed"
     Hook.objects.all().delete()
@@ -184,7 +184,7 @@ def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: Hooked)
 
 def test_each_hook_call_resolves_image_tags_again(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     fixed = "db@sha256:" + "d" * 64
-    scene.run(shop(db=service(fixed)))
+    scene.run(make_shop_ensemble(db=make_service(fixed)))
     path = scene.ask("update/hook/new", ID=scene.key)["Path"]
     for letter in "aab":
         monkeypatch.setattr(WORKER_INTERFACES, "digest", lambda _, letter=letter: "sha256:" + letter * 64)
@@ -200,7 +200,7 @@ def test_each_hook_call_resolves_image_tags_again(scene: Scene, monkeypatch: pyt
     assert scene.row.version.number == 3
 
 
-def test_the_rate_limit_loses_no_push(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_rate_limit_loses_no_push(hooked: HookedDeployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "CALL_RATE_LIMIT", SharedBuckets("few", 0.001, 2))
     answers = [hooked.push(branch) for branch in ("a", "b", "c", "main", "main")]
     assert [one.status_code for one in answers] == [200, 200, 200, 202, 200]
@@ -208,16 +208,16 @@ def test_the_rate_limit_loses_no_push(hooked: Hooked, monkeypatch: pytest.Monkey
     assert hooked.states() == ["ignored", "ignored", "waiting"]
 
 
-def test_hook_is_transferred_to_the_replacing_deployment(hooked: Hooked) -> None:
+def test_hook_is_transferred_to_the_replacing_deployment(hooked: HookedDeployment) -> None:
     scene, old = hooked.scene, hooked.scene.key
-    scene.key = world.submit(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
+    scene.key = world.submit_ensemble(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
     assert Hook.objects.get().deployment_id == old
     scene.work()
     deployment_advance(scene.key)
     assert Hook.objects.get().deployment_id == scene.key
 
 
-def test_after_a_rollback_only_a_newer_commit_is_applied(hooked: Hooked) -> None:
+def test_after_a_rollback_only_a_newer_commit_is_applied(hooked: HookedDeployment) -> None:
     def called() -> tuple[str, str]:
         hooked.call()
         hooked.sweep()

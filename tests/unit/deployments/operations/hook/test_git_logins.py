@@ -10,8 +10,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.repository import Repository
 from deployments.spec.template.library import FORM_SUFFIX
-from tests.support.git_server import git, serving
-from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+from tests.support.git_server import run_git, serve_repositories
+from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE, can_send_login
@@ -24,8 +24,8 @@ LOGIN = "ada:s3cr3t"
 @pytest.fixture
 def top(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    git(tmp_path, "init", "-q", "-b", "main", "app")
-    git(tmp_path / "app", "commit", "-q", "--allow-empty", "-m", "Begin")
+    run_git(tmp_path, "init", "-q", "-b", "main", "app")
+    run_git(tmp_path / "app", "commit", "-q", "--allow-empty", "-m", "Begin")
     return tmp_path
 
 
@@ -37,19 +37,22 @@ def fetch(top: Path, url: str, login: str) -> str:
 
 def test_no_credentials_are_sent_to_a_public_repository(top: Path) -> None:
     seen: list[str] = []
-    with serving(top, seen=seen) as url:
+    with serve_repositories(top, seen=seen) as url:
         fetch(top, url, "an expired token")
     assert seen == ["", ""]
 
 
 def test_a_login_does_not_follow_a_redirection_to_another_server(top: Path) -> None:
     seen: list[str] = []
-    with serving(top, login=LOGIN, seen=seen) as other, serving(top, login=LOGIN, moved_to=other) as url:
+    with (
+        serve_repositories(top, login=LOGIN, seen=seen) as other,
+        serve_repositories(top, login=LOGIN, moved_to=other) as url,
+    ):
         with pytest.raises(Refusal, match="shows no repository to the login") as caught:
             fetch(top, url, LOGIN)
         assert seen == [""]
         assert "s3cr3t" not in str(caught.value.to_problem())
-        assert fetch(top, other, LOGIN) == git(top / "app", "rev-parse", "HEAD")
+        assert fetch(top, other, LOGIN) == run_git(top / "app", "rev-parse", "HEAD")
 
 
 def test_credentials_need_https_unless_the_operator_allows_the_host(top: Path) -> None:
@@ -66,15 +69,15 @@ def test_login_secret_name_matches_only_one_host() -> None:
     assert Repository.parse("https://example.org__lab.other.org/train.git").login_secret_names == []
 
 
-def test_repository_secret_takes_precedence_over_the_host_secret(hooked: Hooked) -> None:
+def test_repository_secret_takes_precedence_over_the_host_secret(hooked: HookedDeployment) -> None:
     hooked.scene.ask("secret/set", Name=hooked.secret, Secret="another")
     hooked.scene.ask("secret/set", Name=f"{hooked.secret}__shop", Secret=f"git:{TOKEN}")
-    assert hooked.scene.ask("files/git", Address=hooked.url)["Commit"] == git(
+    assert hooked.scene.ask("files/git", Address=hooked.url)["Commit"] == run_git(
         hooked.folder, "rev-parse", "HEAD"
     )
 
 
-def test_templates_come_from_a_private_repository(hooked: Hooked) -> None:
+def test_templates_come_from_a_private_repository(hooked: HookedDeployment) -> None:
     scene, library = hooked.scene, Path(__file__).parents[5] / "examples" / "templates"
     form = min(library.glob(f"*{FORM_SUFFIX}"))
     for file in library.glob(f"{form.name.removesuffix(FORM_SUFFIX)}.*"):

@@ -19,18 +19,18 @@ from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import get_upload_store
 from node.logger.rules.lines import redact_credentials
-from tests.support.git_server import git
-from tests.unit.deployments.operations.change.conftest import service, shop
-from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+from tests.support.git_server import run_git
+from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
+from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 
 pytestmark = pytest.mark.slow
 
 
-def shared(hooked: Hooked) -> None:
+def shared(hooked: HookedDeployment) -> None:
     hooked.scene.ask("share", ID=hooked.scene.key, With="bob", Level="manage")
 
 
-def test_only_the_newest_hook_url_works_and_only_with_post(hooked: Hooked) -> None:
+def test_only_the_newest_hook_url_works_and_only_with_post(hooked: HookedDeployment) -> None:
     scene, first = hooked.scene, hooked.path
     assert scene.refusal("update/hook/new", ID=scene.key).code == "hook_exists"
     hooked.hook("renew")
@@ -41,7 +41,7 @@ def test_only_the_newest_hook_url_works_and_only_with_post(hooked: Hooked) -> No
     assert scene.refusal("update/hook/renew", ID=scene.key).code == "no_hook"
 
 
-def test_hook_secret_and_token_appear_in_no_row_or_log(hooked: Hooked) -> None:
+def test_hook_secret_and_token_appear_in_no_row_or_log(hooked: HookedDeployment) -> None:
     hooked.commit("second")
     hooked.push()
     hooked.sweep()
@@ -59,7 +59,7 @@ def close(person: Identity) -> None:
     person.user.save()
 
 
-ENDS: dict[str, Callable[[Hooked], object]] = {
+ENDS: dict[str, Callable[[HookedDeployment], object]] = {
     "share": lambda hooked: Sharing.objects.update(level="use"),
     "role": lambda hooked: hooked.scene.ask("/dms/user/role", hooked.scene.root, Name="bob", Role="viewer"),
     "maker": lambda hooked: close(hooked.scene.bob),
@@ -69,7 +69,9 @@ ENDS: dict[str, Callable[[Hooked], object]] = {
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_hook_and_its_waiting_calls_stop_when_the_creator_loses_access(hooked: Hooked, end: str) -> None:
+def test_hook_and_its_waiting_calls_stop_when_the_creator_loses_access(
+    hooked: HookedDeployment, end: str
+) -> None:
     shared(hooked)
     hooked.scene.ask("secret/set", hooked.scene.bob, Name=hooked.secret, Secret=TOKEN)
     hooked.hook("renew", hooked.scene.bob)
@@ -84,7 +86,7 @@ def test_hook_and_its_waiting_calls_stop_when_the_creator_loses_access(hooked: H
     )
 
 
-def test_hook_of_a_collaborator_needs_their_own_git_login(hooked: Hooked) -> None:
+def test_hook_of_a_collaborator_needs_their_own_git_login(hooked: HookedDeployment) -> None:
     shared(hooked)
     hooked.hook("renew", hooked.scene.bob)
     hooked.commit("second")
@@ -96,9 +98,11 @@ def test_hook_of_a_collaborator_needs_their_own_git_login(hooked: Hooked) -> Non
     assert (hooked.page(), hooked.scene.row.version.author) == ("second", hooked.scene.bob.did)
 
 
-def test_origin_set_by_a_collaborator_gets_no_login_until_the_hook_is_renewed(hooked: Hooked) -> None:
+def test_origin_set_by_a_collaborator_gets_no_login_until_the_hook_is_renewed(
+    hooked: HookedDeployment,
+) -> None:
     scene = hooked.scene
-    git(hooked.folder, "checkout", "-qb", "private")
+    run_git(hooked.folder, "checkout", "-qb", "private")
     hooked.commit("not for bob")
     shared(hooked)
     theirs, had = (
@@ -109,7 +113,9 @@ def test_origin_set_by_a_collaborator_gets_no_login_until_the_hook_is_renewed(ho
     claimed = replace(Bundle.parse(theirs.read(had)), origin=Repository(hooked.url, "private"))
     theirs.add_all([claimed.document()])
     theirs.commit_bundle(claimed.digest)
-    scene.apply(shop(service(files=[{"path": "/site", "bundle": claimed.digest}])), scene.bob)
+    scene.apply(
+        make_shop_ensemble(make_service(files=[{"path": "/site", "bundle": claimed.digest}])), scene.bob
+    )
     scene.work()
     hooked.call()
     hooked.sweep()
@@ -119,7 +125,7 @@ def test_origin_set_by_a_collaborator_gets_no_login_until_the_hook_is_renewed(ho
     assert hooked.page() == "not for bob"
 
 
-def test_api_token_cannot_exceed_its_scope_through_a_hook_or_git_login(hooked: Hooked) -> None:
+def test_api_token_cannot_exceed_its_scope_through_a_hook_or_git_login(hooked: HookedDeployment) -> None:
     scene, until = hooked.scene, timezone.now() + timedelta(days=1)
     alice = Identity.objects.get(pk=scene.alice.pk)
     bound = apply_api_scope(alice, ApiTokenScope(deployment=scene.key))

@@ -31,7 +31,13 @@ from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import changed, played, service, tree, worked
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+    run_worker_step,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -45,15 +51,15 @@ def here(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
 
 
 def running(node: Node, given: dict[str, Any]) -> Deployment:
-    row = world.submit(node, world.make_owner(), given)
-    played(row)
+    row = world.submit_ensemble(node, world.make_owner(), given)
+    run_until_settled(row)
     if any("volume" in one for one in given["allocations"].values()):
         Volume.objects.create(node=node, owner=row.owner, folder="f", name="data", mounted_at=timezone.now())
     return row
 
 
 def shop(node: Node) -> Deployment:
-    return running(node, tree(db=service(**DATA), web=service(depends_on=["db"])))
+    return running(node, make_service_ensemble(db=make_service(**DATA), web=make_service(depends_on=["db"])))
 
 
 def another() -> Node:
@@ -64,7 +70,7 @@ def another() -> Node:
 
 def move(row: Deployment, to: str = "there") -> None:
     move_deployment(row, row.owner, to, (), now=timezone.now(), deadline_s=None)
-    played(row)
+    run_until_settled(row)
 
 
 def cancel(row: Deployment) -> None:
@@ -83,7 +89,7 @@ def volumes() -> set[Node]:
 def caught_up(row: Deployment) -> Transfer:
     transfer = Transfer.objects.get(state=TransferState.COPYING)
     assert set_transfer_state(transfer, TransferState.CAUGHT_UP)
-    played(row)
+    run_until_settled(row)
     return transfer
 
 
@@ -113,20 +119,20 @@ def test_move_deletes_the_source_volume_only_after_the_target_has_started(here: 
     assert places(row) == {} and Transfer.objects.get().state == TransferState.FINISHING
     copied()
     deployment_advance(row.pk)
-    worked(row)
+    run_worker_step(row)
     deployment_advance(row.pk)
     assert places(row) == {"db": there} and volumes() == {here, there}
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": there, "web": there} and volumes() == {there}
     assert state(row) == ("Running", "done") and row.versions.count() == 1
     assert {one.node for one in Reservation.objects.all()} == {there}
 
 
 def test_service_without_volumes_moves_without_downtime(here: Node) -> None:
-    row, there = running(here, tree(web=service())), another()
+    row, there = running(here, make_service_ensemble(web=make_service())), another()
     move_deployment(row, row.owner, "", (), now=timezone.now(), deadline_s=None)
     deployment_advance(row.pk)
-    while worked(row):
+    while run_worker_step(row):
         deployment_advance(row.pk)
         assert row.allocations.get().status == "running"
     assert places(row) == {"web": there}
@@ -139,7 +145,7 @@ def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: b
     if stopped:
         caught_up(row)
     abort_transfer(Transfer.objects.get(), TransferState.FAILED, "the disk is full")
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": here, "web": here} and volumes() == {here}
     assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason
 
@@ -147,7 +153,7 @@ def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: b
 def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: Node) -> None:
     row, _ = shop(here), another()
     move_deployment(row, row.owner, "there", (), now=timezone.now(), deadline_s=1200)
-    played(row)
+    run_until_settled(row)
     row.refresh_from_db()
     silence = RoundFailed(("here",), ({"check": "answer", "message": "there did not answer"},))
 
@@ -162,10 +168,10 @@ def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: N
 
 
 def test_move_is_undone_if_its_work_failed_meanwhile(here: Node) -> None:
-    row, _ = running(here, tree(db=service(**DATA))), another()
+    row, _ = running(here, make_service_ensemble(db=make_service(**DATA))), another()
     move(row)
-    world.ended(row.allocations.get(), "exit_code", 1)
-    played(row)
+    world.report_ended(row.allocations.get(), "exit_code", 1)
+    run_until_settled(row)
     assert state(row) == ("Failed", "undone") and volumes() == {here}
     assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
 
@@ -176,14 +182,14 @@ def test_failed_move_copies_data_written_at_the_target_back(here: Node) -> None:
     caught_up(row)
     copied()
     deployment_advance(row.pk)
-    worked(row)
+    run_worker_step(row)
     deployment_advance(row.pk)
-    world.ended(row.allocations.get(name="web"), "exit_code", 1)
-    played(row)
+    world.report_ended(row.allocations.get(name="web"), "exit_code", 1)
+    run_until_settled(row)
     back = caught_up(row)
     assert (back.source.node, back.target, back.replace) == (there, here, True) and places(row) == {}
     copied()
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": here, "web": here} and volumes() == {here}
     assert state(row) == ("Running", "undone")
 
@@ -194,14 +200,14 @@ def test_a_move_whose_first_target_passes_the_data_on_leaves_only_the_last_copy(
     caught_up(row)
     copied()
     deployment_advance(row.pk)
-    worked(row)
+    run_worker_step(row)
     # The rows are those after a loss of the target, and its return: the work and a copy are on a third machine.
     last = world.make_node()
     onward = start_transfer(Volume.objects.get(node=there), last, update=row.updates.get())
     Transfer.objects.filter(pk=onward.pk).update(state=TransferState.FINISHING)
     copied()
     row.instances.filter(node=there).update(node=last)
-    played(row)
+    run_until_settled(row)
     assert state(row) == ("Running", "done")
     assert volumes() == {last}
 
@@ -211,9 +217,9 @@ def test_cancelled_move_leaves_running_instances_untouched(here: Node) -> None:
     before = set(row.allocations.values_list("pk", "attempt"))
     move(row)
     with pytest.raises(Refusal, match="is being moved"):
-        changed(row, tree(db=service(2, **DATA)))
+        change_ensemble(row, make_service_ensemble(db=make_service(2, **DATA)))
     cancel(row)
-    played(row)
+    run_until_settled(row)
     assert set(row.allocations.values_list("pk", "attempt")) == before
     assert Transfer.objects.get().state == TransferState.CANCELLED and state(row) == ("Running", "cancelled")
 
@@ -224,9 +230,9 @@ def test_stopping_a_move_after_the_target_has_run_keeps_the_target_copy(here: No
     caught_up(row)
     copied()
     deployment_advance(row.pk)
-    worked(row)
+    run_worker_step(row)
     request_deployment_stop(row, "enough")
-    played(row)
+    run_until_settled(row)
     assert volumes() == {here, there}
     assert Volume.objects.order_by("-mounted_at").exclude(mounted_at=None)[0].node == there
 
@@ -240,46 +246,46 @@ def test_unused_target_copy_is_kept_only_if_its_source_is_unreachable(here: Node
     if lost:
         Node.objects.filter(pk=here.pk).update(lost_at=timezone.now())
     cancel(row)
-    played(row)
-    played(row)
+    run_until_settled(row)
+    run_until_settled(row)
     assert row.updates.get().state == "cancelled"
     assert volumes() == ({here, there} if lost else {here})
 
 
 def test_move_notes_that_volumes_of_an_idle_ensemble_node_stay_behind(here: Node) -> None:
-    given = tree(db=service(**DATA), web=service())
+    given = make_service_ensemble(db=make_service(**DATA), web=make_service())
     given["nodes"] = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web"]}}
     row, _ = running(here, given), another()
     request_allocation_stop(row.allocations.get(name="db"), actor="", name="alice")
-    played(row)
+    run_until_settled(row)
     (note,) = plan_move(row, "there").notes
     assert note.startswith(f"nothing of back runs, so its volumes stay on {here.name}")
     assert plan_move(row, "there", ["front"]).notes == []
 
 
 def test_a_stopped_service_follows_its_volume_when_it_is_started(here: Node) -> None:
-    row, there = running(here, tree(db=service(**DATA), web=service())), another()
+    row, there = running(here, make_service_ensemble(db=make_service(**DATA), web=make_service())), another()
     request_allocation_stop(row.allocations.get(name="db"), actor="", name="alice")
-    played(row)
+    run_until_settled(row)
     move(row)
     caught_up(row)
     copied()
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"web": there} and volumes() == {there}
     request_allocation_start(row.allocations.get(name="db"), actor="", name="alice")
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": there, "web": there}
 
 
 def test_changing_the_peer_in_a_version_moves_the_volumes_too(here: Node) -> None:
     row, there = shop(here), another()
-    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given = make_service_ensemble(db=make_service(**DATA), web=make_service(depends_on=["db"]))
     given["nodes"]["here"]["peer"] = there.peer_id
-    changed(row, given)
-    played(row)
+    change_ensemble(row, given)
+    run_until_settled(row)
     caught_up(row)
     copied()
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": there, "web": there} and volumes() == {there}
     move(row, here.peer_id)
     assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
@@ -288,10 +294,10 @@ def test_changing_the_peer_in_a_version_moves_the_volumes_too(here: Node) -> Non
 def test_volume_that_blocked_a_move_is_not_deleted_with_the_deployment(here: Node) -> None:
     row, there = shop(here), another()
     Volume.objects.create(node=there, owner=row.owner, folder="f", name="data")
-    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given = make_service_ensemble(db=make_service(**DATA), web=make_service(depends_on=["db"]))
     given["nodes"]["here"]["peer"] = there.peer_id
-    changed(row, given)
-    played(row)
+    change_ensemble(row, given)
+    run_until_settled(row)
     assert places(row) == {"db": here, "web": here}
     assert [one.volume.node for one in list_leftover_volumes(row, [row.pk], row.owner)] == [here]
 
@@ -300,7 +306,7 @@ def test_changing_peer_and_node_name_together_is_refused_until_volumes_are_moved
     here: Node,
 ) -> None:
     row, there = shop(here), another()
-    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given = make_service_ensemble(db=make_service(**DATA), web=make_service(depends_on=["db"]))
     given["nodes"] = {"renamed": given["nodes"]["here"] | {"peer": there.peer_id}}
     ensemble, text = world.parse_or_refuse(given)
     with pytest.raises(Refusal) as refused:
@@ -312,17 +318,19 @@ def test_changing_peer_and_node_name_together_is_refused_until_volumes_are_moved
 
 def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> None:
     row = shop(here)
-    played(world.submit(here, row.owner, tree(backup=service(**DATA))))
+    run_until_settled(
+        world.submit_ensemble(here, row.owner, make_service_ensemble(backup=make_service(**DATA)))
+    )
     another()
     with pytest.raises(Refusal, match="mounts the volume data, too"):
         move(row)
 
 
 def test_a_move_may_follow_an_update_whose_old_instances_have_yet_to_end(here: Node) -> None:
-    row, there = running(here, tree(web=service())), another()
-    changed(row, tree(web=service(2)))
+    row, there = running(here, make_service_ensemble(web=make_service())), another()
+    change_ensemble(row, make_service_ensemble(web=make_service(2)))
     while deployment_advance(row.pk) and row.updates.get().state != "done":
-        worked(row)
+        run_worker_step(row)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("Updating", "waiting for the end of the former here.web")
     move(row)
@@ -338,15 +346,15 @@ def test_move_to_an_unknown_machine_is_refused_and_lists_known_ones(here: Node) 
 
 def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
     row = shop(here)
-    task = world.submit(here, row.owner, world.ensemble({"job": world.allocation("task")}))
-    played(task)
+    task = world.submit_ensemble(here, row.owner, world.make_ensemble({"job": world.make_allocation("task")}))
+    run_until_settled(task)
     there, now = another(), timezone.now()
     mark_node_draining(here, reason="", actor="", now=now, move=True)
     assert sync_eviction_notices(Node.objects.get(pk=here.pk), now) == {row.pk}
-    played(row)
+    run_until_settled(row)
     caught_up(row)
     copied()
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": there, "web": there} and places(task) == {"job": here}
 
 
@@ -354,15 +362,15 @@ def test_work_that_cannot_move_runs_until_its_eviction_notice_ends(here: Node) -
     row, now = shop(here), timezone.now()
     mark_node_draining(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
     sync_eviction_notices(Node.objects.get(pk=here.pk), now)
-    played(row)
-    played(row)
+    run_until_settled(row)
+    run_until_settled(row)
     assert places(row) == {"db": here, "web": here} and state(row) == ("Running", "undone")
     Node.objects.filter(pk=here.pk).update(drain_deadline=now)
-    played(row)
+    run_until_settled(row)
     assert places(row) == {} and volumes() == {here}
     clear_node_draining(here, actor="")
     Deployment.objects.filter(pk=row.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
-    played(row)
+    run_until_settled(row)
     assert places(row) == {"db": here, "web": here}
 
 
@@ -373,7 +381,7 @@ def test_eviction_notice_is_withdrawn_when_the_drain_is_cancelled(here: Node) ->
     clear_node_draining(here, actor="")
     sync_eviction_notices(Node.objects.get(pk=here.pk), now)
     another()
-    played(row)
+    run_until_settled(row)
     assert not row.updates.exists()
 
 
@@ -384,6 +392,6 @@ def test_backups_and_backup_opt_out_follow_a_moved_volume(here: Node) -> None:
     move(row)
     caught_up(row)
     copied()
-    played(row)
+    run_until_settled(row)
     moved, snapshot = Volume.objects.get(node=there), Snapshot.objects.get()
     assert (snapshot.volume, snapshot.node, moved.backup.left_out) == (moved, there, True)

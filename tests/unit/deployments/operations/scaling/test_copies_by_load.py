@@ -22,17 +22,23 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.capability.rules.preferences import GUEST_HOURS
 from tests.unit.deployments import world
+from tests.unit.deployments.engine.conftest import check_predicted_facts
 from tests.unit.deployments.operations.sleep.test_sleep import (
     DATA,
     ask,
-    check_predicted_facts,
-    running,
-    site,
+    start_notebook,
     unmeasured,
-    woken,
+    wake_deployment,
 )
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import changed, played, service, tree, worked
+from tests.unit.deployments.test_behaviors import site
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+    run_worker_step,
+)
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -40,7 +46,7 @@ BY_LOAD = {"max": 4, "requests": 2}
 
 
 def model(version=1, autoscale=BY_LOAD, **more):
-    return tree(llm=service(version, autoscale=autoscale, **more))
+    return make_service_ensemble(llm=make_service(version, autoscale=autoscale, **more))
 
 
 def loaded(row, in_flight, minute=0.0, *, cpu=0, play=True):
@@ -54,7 +60,7 @@ def loaded(row, in_flight, minute=0.0, *, cpu=0, play=True):
     row.refresh_from_db()
     autoscale_deployment(row, {instance.pk: InstanceActivity(cpu) for instance in row.instances.all()}, now)
     if play:
-        played(row)
+        run_until_settled(row)
     return sorted(row.instances.filter(status="running").values_list("name", flat=True))
 
 
@@ -64,7 +70,7 @@ def lines(row):
 
 @pytest.mark.parametrize("spread", [False, True])
 def test_replicas_scale_up_and_down_without_a_new_version(site, spread):
-    row = running(site, model(spread=spread))
+    row = start_notebook(site, model(spread=spread))
     first = row.instances.get()
     assert loaded(row, 6) == ["llm-1", "llm-2", "llm-3"]
     assert len(loaded(row, 1, 1)) == 3
@@ -81,13 +87,13 @@ def test_replicas_scale_up_and_down_without_a_new_version(site, spread):
 
 
 def test_service_without_http_scales_by_cpu_load(site):
-    row = running(site, model(autoscale={"max": 4, "cpu": 50}, cores=0.25))
+    row = start_notebook(site, model(autoscale={"max": 4, "cpu": 50}, cores=0.25))
     assert len(loaded(row, 0, cpu=24)) == 2
     assert len(loaded(row, 0, 1, cpu=12)) == 2
 
 
 def test_scaling_up_stops_at_the_available_capacity(site):
-    row = running(site, model(cores=0.9))
+    row = start_notebook(site, model(cores=0.9))
     for minute in (0, 0.2, 0.4):
         copies = loaded(row, 100, minute)
     assert (len(copies), row.status, row.reason) == (2, "Running", "")
@@ -96,49 +102,59 @@ def test_scaling_up_stops_at_the_available_capacity(site):
 
 def test_scaling_up_stays_within_the_owners_quota(site):
     ask(site, "/dms/node/quota/set", Identity="alice", Cores=0.5)
-    row = running(site, model())
+    row = start_notebook(site, model())
     assert [len(loaded(row, 100, minute)) for minute in (0, 2, 4, 6)] == [2] * 4
     assert len(lines(row)) == 3 and "quota" in lines(row)[-1]
 
 
 def test_update_keeps_the_number_of_placed_replicas(site):
-    row = running(site, model(cores=0.9))
+    row = start_notebook(site, model(cores=0.9))
     loaded(row, 4)
     loaded(row, 100, 1)
     site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(2, cores=0.9))
-    played(row)
+    run_until_settled(row)
     assert [instance.workload.image for instance in row.allocations] == ["web:2"] * 2
     assert row.updates.get().state == "done"
 
 
 def test_changing_the_bounds_replaces_no_replica(site):
-    row = running(site, tree(llm=service(replicas=2)))
+    row = start_notebook(site, make_service_ensemble(llm=make_service(replicas=2)))
     before = set(row.instances.all())
     for autoscale in (BY_LOAD, {"max": 9, "cpu": 70}):
         site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(autoscale=autoscale))
-        played(row)
+        run_until_settled(row)
         assert set(row.instances.all()) == set(row.instances.filter(status="running")) == before
     assert row.version.number == 3
 
 
 def test_dependents_wait_only_for_the_wanted_replicas(site):
-    row = running(site, tree(llm=service(autoscale=BY_LOAD), chat=service(wait_for={"llm": "healthy"})))
+    row = start_notebook(
+        site,
+        make_service_ensemble(
+            llm=make_service(autoscale=BY_LOAD), chat=make_service(wait_for={"llm": "healthy"})
+        ),
+    )
     assert loaded(row, 4) == ["chat", "llm-1", "llm-2"]
-    changed(row, tree(llm=service(2, autoscale=BY_LOAD), chat=service(2, wait_for={"llm": "healthy"})))
-    played(row)
+    change_ensemble(
+        row,
+        make_service_ensemble(
+            llm=make_service(2, autoscale=BY_LOAD), chat=make_service(2, wait_for={"llm": "healthy"})
+        ),
+    )
+    run_until_settled(row)
     assert row.updates.get().state == "done"
 
 
 def test_service_with_minimum_zero_sleeps_and_wakes_with_one_replica(site):
-    row = running(site, model(autoscale=BY_LOAD | {"min": 0}))
+    row = start_notebook(site, model(autoscale=BY_LOAD | {"min": 0}))
     loaded(row, 6)
-    assert loaded(woken(fall_asleep(row)), 0, 1) == ["llm-1"]
+    assert loaded(wake_deployment(fall_asleep(row)), 0, 1) == ["llm-1"]
 
 
 def test_removed_replica_has_a_drain_period_unless_the_deployment_stops(site):
     given = model()
     given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
-    row = running(site, given)
+    row = start_notebook(site, given)
     loaded(row, 4)
     loaded(row, 0, 1)
     loaded(row, 0, 7, play=False)
@@ -154,7 +170,7 @@ def list_routed(row):
 @pytest.fixture
 def shrinking(site):
     """A service that needs one of its three replicas, while the second one still answers a request."""
-    row = running(site, model())
+    row = start_notebook(site, model())
     loaded(row, 6)
     loaded(row, 1, 1)
     for minute in (7, 7.2):
@@ -192,18 +208,18 @@ def test_surplus_replica_takes_requests_when_no_other_is_ready(shrinking):
 def test_direct_connections_get_a_default_drain_period_in_a_shrink_but_not_in_an_update(shrinking):
     loaded(shrinking, 0, 68, play=False)
     assert resolve_drain_period_s(shrinking.instances.get(name="llm-2")) == 300
-    played(shrinking)
+    run_until_settled(shrinking)
     old = shrinking.instances.filter(name="llm-1", version__number=1)
-    changed(shrinking, model(2))
+    change_ensemble(shrinking, model(2))
     while deployment_advance(shrinking.pk) and old.get().desired != "retire":
-        assert worked(shrinking)
+        assert run_worker_step(shrinking)
     assert (old.get().status, resolve_drain_period_s(old.get())) == ("running", 0)
 
 
 def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
     given = model()
     given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
-    row = running(site, given)
+    row = start_notebook(site, given)
     loaded(row, 4)
     loaded(row, 0, 1)
     loaded(row, 0, 7, play=False)
@@ -222,7 +238,7 @@ def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
 
 
 def test_manual_scale_of_an_autoscaled_service_is_refused(site):
-    row = running(site, model())
+    row = start_notebook(site, model())
     with pytest.raises(Refusal, match="follow its load"):
         site.ask(site.alice, "update/scale", ID=row.pk, Replicas={"llm": 2})
 
@@ -242,7 +258,10 @@ def test_autoscale_settings_round_trip_and_are_not_sent_to_providers():
         (model(autoscale={"max": 2}), "either `requests` or `cpu`"),
         (model(autoscale={"requests": 2}), "max"),
         (model(autoscale=BY_LOAD | {"min": 5}), "more than max"),
-        (tree(llm=service(autoscale=BY_LOAD | {"min": 0}), chat=service()), "the whole deployment sleeps"),
+        (
+            make_service_ensemble(llm=make_service(autoscale=BY_LOAD | {"min": 0}), chat=make_service()),
+            "the whole deployment sleeps",
+        ),
     ],
 )
 def test_invalid_autoscale_bounds_are_refused_with_a_reason(given, said):

@@ -15,24 +15,26 @@ from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.operations.schedule.clock import advance_schedule
 from deployments.rules.states import UNFINISHED
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import Scene, scene, service  # noqa: F401
+from tests.unit.deployments.operations.change.conftest import Scene, make_service, scene  # noqa: F401
 
 # A Friday, two days before summer time begins in Europe.
 BEGIN = datetime(2027, 3, 26, 12, 0, 30, tzinfo=UTC)
 
 
-def nightly(image: str = "job:1", **root: Any) -> dict[str, Any]:
+def make_nightly_ensemble(image: str = "job:1", **root: Any) -> dict[str, Any]:
     """Return an ensemble of one task."""
-    return world.ensemble({"job": service(image) | {"type": "task"}}, metadata={"name": "nightly"}, **root)
+    return world.make_ensemble(
+        {"job": make_service(image) | {"type": "task"}}, metadata={"name": "nightly"}, **root
+    )
 
 
 @dataclass
-class Clock:
+class ScheduleClock:
     scene: Scene
     traveller: Any
 
     def set(self, when: str = "0 * * * *", tree: dict[str, Any] | None = None, **more: Any) -> dict[str, Any]:
-        return self.scene.ask("schedule/set", Ensemble=tree or nightly(), When=when, **more)
+        return self.scene.ask("schedule/set", Ensemble=tree or make_nightly_ensemble(), When=when, **more)
 
     def at(self, moment: datetime | timedelta, *, work: bool = True) -> None:
         """Move the clock, take the step of every schedule, and with `work` let the deployments do theirs."""
@@ -61,5 +63,5 @@ def _travelling() -> Iterator[Any]:
 
 
 @pytest.fixture
-def clock(_travelling: Any, scene: Scene) -> Clock:  # noqa: F811
-    return Clock(scene, _travelling)
+def clock(_travelling: Any, scene: Scene) -> ScheduleClock:  # noqa: F811
+    return ScheduleClock(scene, _travelling)

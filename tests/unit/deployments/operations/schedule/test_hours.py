@@ -13,8 +13,8 @@ from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.notice.models import Notice
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import service, shop
-from tests.unit.deployments.operations.schedule.conftest import Clock
+from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
+from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
 
 pytestmark = pytest.mark.slow
 
@@ -25,18 +25,18 @@ SECOND, MINUTE = timedelta(seconds=1), timedelta(minutes=1)
 
 
 @pytest.fixture
-def office(clock: Clock) -> Clock:
-    clock.scene.run(shop() | OFFICE)
+def office(clock: ScheduleClock) -> ScheduleClock:
+    clock.scene.run(make_shop_ensemble() | OFFICE)
     clock.at(SECOND)
     return clock
 
 
-def state_at(clock: Clock, moment: datetime | timedelta) -> str:
+def state_at(clock: ScheduleClock, moment: datetime | timedelta) -> str:
     clock.at(moment)
     return clock.scene.row.shown.lower()
 
 
-def test_the_same_deployment_stops_and_starts_by_its_hours(office: Clock) -> None:
+def test_the_same_deployment_stops_and_starts_by_its_hours(office: ScheduleClock) -> None:
     moments = (FRIDAY_EVENING - SECOND, FRIDAY_EVENING, MONDAY_MORNING - SECOND)
     assert [state_at(office, moment) for moment in moments] == ["running", "stopped", "stopped"]
     assert office.scene.ask("prune", All=True)["Total"] == 0
@@ -48,13 +48,13 @@ def test_the_same_deployment_stops_and_starts_by_its_hours(office: Clock) -> Non
     )
 
 
-def test_after_downtime_the_service_follows_the_current_hours(office: Clock) -> None:
+def test_after_downtime_the_service_follows_the_current_hours(office: ScheduleClock) -> None:
     assert state_at(office, MONDAY_MORNING - timedelta(hours=3)) == "stopped"
     assert state_at(office, MONDAY_MORNING + timedelta(days=1, hours=3)) == "running"
 
 
 @pytest.mark.parametrize("resting", [False, True])
-def test_manual_stop_is_not_undone_by_the_hours(office: Clock, resting: bool) -> None:
+def test_manual_stop_is_not_undone_by_the_hours(office: ScheduleClock, resting: bool) -> None:
     office.at(FRIDAY_EVENING if resting else SECOND)
     office.scene.ask("shutdown", ID="shop")
     office.at(FRIDAY_EVENING + MINUTE)
@@ -62,7 +62,7 @@ def test_manual_stop_is_not_undone_by_the_hours(office: Clock, resting: bool) ->
     assert office.scene.ask("list/schedules")["Total"] == 0
 
 
-def test_manual_start_lasts_until_the_hours_end_again(office: Clock) -> None:
+def test_manual_start_lasts_until_the_hours_end_again(office: ScheduleClock) -> None:
     office.at(FRIDAY_EVENING)
     office.scene.ask("start", ID="shop")
     office.work()
@@ -71,22 +71,22 @@ def test_manual_start_lasts_until_the_hours_end_again(office: Clock) -> None:
 
 
 @pytest.mark.parametrize("image", ["web:1", "web:2"])
-def test_version_applied_outside_the_hours_runs_briefly_then_stops(office: Clock, image: str) -> None:
+def test_version_applied_outside_the_hours_runs_briefly_then_stops(office: ScheduleClock, image: str) -> None:
     office.at(FRIDAY_EVENING)
-    office.scene.apply(shop(service(image)) | OFFICE)
+    office.scene.apply(make_shop_ensemble(make_service(image)) | OFFICE)
     moments = (SECOND, 2 * MINUTE, MONDAY_MORNING)
     assert [state_at(office, moment) for moment in moments] == ["running", "stopped", "running"]
 
 
-def test_hours_are_disabled_by_pausing_or_by_a_version_without_them(office: Clock) -> None:
+def test_hours_are_disabled_by_pausing_or_by_a_version_without_them(office: ScheduleClock) -> None:
     office.scene.ask("schedule/pause", ID="shop")
     assert state_at(office, FRIDAY_EVENING) == "running"
     assert office.scene.refusal("schedule/delete", ID="shop").code == "hours_of_a_service"
-    office.scene.apply(shop())
+    office.scene.apply(make_shop_ensemble())
     assert not Schedule.objects.exists()
 
 
-def test_refused_start_is_notified_once_and_retried(office: Clock) -> None:
+def test_refused_start_is_notified_once_and_retried(office: ScheduleClock) -> None:
     scene = office.scene
     office.at(FRIDAY_EVENING)
     scene.ask("/dms/node/quota/set", scene.root, Identity="alice", Deployments=0)
@@ -96,15 +96,15 @@ def test_refused_start_is_notified_once_and_retried(office: Clock) -> None:
     assert (state_at(office, MINUTE), office.runs()) == ("running", [("06:00", "started")])
 
 
-def test_a_deployment_that_was_replaced_at_night_stays_stopped(office: Clock) -> None:
+def test_a_deployment_that_was_replaced_at_night_stays_stopped(office: ScheduleClock) -> None:
     office.at(FRIDAY_EVENING)
     office.at(MINUTE)
-    office.scene.run(shop())
+    office.scene.run(make_shop_ensemble())
     office.at(MONDAY_MORNING)
     assert office.runs() == [("06:00", "skipped")]
 
 
-def test_a_share_decides_who_sees_and_pauses_the_hours(office: Clock) -> None:
+def test_a_share_decides_who_sees_and_pauses_the_hours(office: ScheduleClock) -> None:
     scene = office.scene
     assert scene.ask("list/schedules", scene.bob)["Total"] == 0
     scene.ask("share", ID="shop", With="bob", Level="see")
@@ -115,7 +115,9 @@ def test_a_share_decides_who_sees_and_pauses_the_hours(office: Clock) -> None:
 
 
 def test_ensemble_part_sent_to_another_site_has_no_hours() -> None:
-    assert not extract_ensemble_part(world.parse_or_refuse(shop() | OFFICE)[0], ["here"]).timing.hours
+    assert not extract_ensemble_part(
+        world.parse_or_refuse(make_shop_ensemble() | OFFICE)[0], ["here"]
+    ).timing.hours
 
 
 def test_service_outside_its_hours_is_not_treated_as_ended(office):

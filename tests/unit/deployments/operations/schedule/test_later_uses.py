@@ -10,24 +10,24 @@ from deployments.storage.files.services import list_file_digests_in_use
 from deployments.storage.image.selectors import list_pending_images
 from node.models import Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import service, shop
-from tests.unit.deployments.operations.schedule.conftest import Clock
+from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
+from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
 
 pytestmark = pytest.mark.slow
 
 DELETE, LIST = "/dms/node/volume/delete", "/dms/node/volume/list"
-JOB = service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}
-TREE = world.ensemble({"job": JOB}, metadata={"name": "nightly"})
+JOB = make_service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}
+TREE = world.make_ensemble({"job": JOB}, metadata={"name": "nightly"})
 
 
 @pytest.fixture
-def volume(clock: Clock) -> Volume:
+def volume(clock: ScheduleClock) -> Volume:
     place = {"node": clock.scene.node, "owner": clock.scene.alice, "folder": "f", "name": "shop_data"}
     return Volume.objects.create(**place, mounted_at=timezone.now())
 
 
 @pytest.mark.parametrize("kind", ["schedule", "array"])
-def test_volume_and_image_of_planned_work_are_kept(clock: Clock, volume: Volume, kind: str) -> None:
+def test_volume_and_image_of_planned_work_are_kept(clock: ScheduleClock, volume: Volume, kind: str) -> None:
     scene = clock.scene
     clock.set(tree=TREE) if kind == "schedule" else scene.ask("array/new", Ensemble=TREE, Indices="0-9")
     assert scene.ask(LIST)["Volumes"][0]["Later"] == [f"the {kind} nightly"]
@@ -36,7 +36,7 @@ def test_volume_and_image_of_planned_work_are_kept(clock: Clock, volume: Volume,
     assert list_pending_images(scene.node) == {"job:7"}
 
 
-def test_uploads_of_a_schedule_are_kept(clock: Clock) -> None:
+def test_uploads_of_a_schedule_are_kept(clock: ScheduleClock) -> None:
     scene, digest = clock.scene, "0" * 64
     Volume.objects.create(node=scene.node, owner=scene.alice, folder="f", name=".files")
     clock.set(tree=TREE)
@@ -49,16 +49,18 @@ def test_uploads_of_a_schedule_are_kept(clock: Clock) -> None:
     assert scene.refusal(DELETE, Name=".files").code == "volume_mounted"
 
 
-def test_older_copy_of_a_scheduled_volume_can_be_deleted(clock: Clock, volume: Volume) -> None:
+def test_older_copy_of_a_scheduled_volume_can_be_deleted(clock: ScheduleClock, volume: Volume) -> None:
     clock.set(tree=TREE)
     copy = Volume.objects.create(node=world.make_node(), owner=volume.owner, folder="f", name=volume.name)
     clock.scene.ask(DELETE, Name="shop_data", ID=copy.pk)
     assert list(Volume.objects.filter(delete_wanted=False)) == [volume]
 
 
-def test_deleting_a_deployment_with_volumes_spares_those_of_a_schedule(clock: Clock, volume: Volume) -> None:
+def test_deleting_a_deployment_with_volumes_spares_those_of_a_schedule(
+    clock: ScheduleClock, volume: Volume
+) -> None:
     scene = clock.scene
-    scene.run(shop())
+    scene.run(make_shop_ensemble())
     clock.set(tree=TREE)
     [one] = scene.ask("delete", ID=scene.key, WithVolumes=True, DryRun=True)["ItsVolumes"]
     assert "a schedule" in one["Spared"]

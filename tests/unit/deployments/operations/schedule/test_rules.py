@@ -15,14 +15,14 @@ from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.schedule.conftest import nightly
+from tests.unit.deployments.operations.schedule.conftest import make_nightly_ensemble
 
 FIRST = datetime(2027, 1, 1, tzinfo=UTC)
 
 
 def test_ensemble_timing_survives_serialization():
     ensemble = parse_ensemble(
-        json.dumps(nightly(schedule="@daily", time_zone="Asia/Tokyo", if_running="queue"))
+        json.dumps(make_nightly_ensemble(schedule="@daily", time_zone="Asia/Tokyo", if_running="queue"))
     ).require_ensemble()
     assert ensemble.timing == Timing("@daily", "", "Asia/Tokyo", IfRunning.QUEUE)
     document = json.loads(json.dumps(serialize_ensemble(ensemble)))
@@ -44,7 +44,7 @@ def test_ensemble_timing_survives_serialization():
     ],
 )
 def test_invalid_timing_is_reported_with_its_field_path(root, path, told):
-    [error] = parse_ensemble(json.dumps(nightly(**root))).errors
+    [error] = parse_ensemble(json.dumps(make_nightly_ensemble(**root))).errors
     assert (error.path, told in error.message) == (path, True)
 
 

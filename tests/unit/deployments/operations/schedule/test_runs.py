@@ -17,7 +17,7 @@ from deployments.operations.schedule import checks, runs
 from deployments.operations.schedule import clock as sweep
 from deployments.operations.schedule.rules import is_run_hung
 from node.notice.models import Notice
-from tests.unit.deployments.operations.schedule.conftest import BEGIN, Clock, nightly
+from tests.unit.deployments.operations.schedule.conftest import BEGIN, ScheduleClock, make_nightly_ensemble
 
 pytestmark = pytest.mark.slow
 
@@ -25,9 +25,9 @@ HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 ONE = BEGIN.replace(hour=13, second=0)
 
 
-def test_run_is_a_deployment_with_its_scheduled_time_in_the_environment(clock: Clock) -> None:
+def test_run_is_a_deployment_with_its_scheduled_time_in_the_environment(clock: ScheduleClock) -> None:
     assert (
-        clock.set(tree=nightly(schedule="0 * * * *"), when="")["Schedule"]["Next"][0]
+        clock.set(tree=make_nightly_ensemble(schedule="0 * * * *"), when="")["Schedule"]["Next"][0]
         == "2027-03-26T13:00:00Z"
     )
     clock.at(ONE - timedelta(seconds=1))
@@ -49,7 +49,9 @@ def test_run_is_a_deployment_with_its_scheduled_time_in_the_environment(clock: C
         (datetime(2026, 10, 25, tzinfo=UTC), "30 * * * *", ["00:30", "01:30", "02:30"]),
     ],
 )
-def test_each_run_happens_once_over_a_change_of_summer_time(clock: Clock, midnight, when, expected) -> None:
+def test_each_run_happens_once_over_a_change_of_summer_time(
+    clock: ScheduleClock, midnight, when, expected
+) -> None:
     clock.at(midnight)
     clock.set(when, TimeZone="Europe/Berlin")
     for _ in range(18):
@@ -59,7 +61,7 @@ def test_each_run_happens_once_over_a_change_of_summer_time(clock: Clock, midnig
 
 
 @pytest.mark.parametrize("back", [HOUR, 5 * HOUR])
-def test_a_clock_that_goes_back_repeats_no_run(clock: Clock, back: timedelta) -> None:
+def test_a_clock_that_goes_back_repeats_no_run(clock: ScheduleClock, back: timedelta) -> None:
     clock.set("0 13,14 * * *")
     clock.at(ONE)
     clock.at(ONE - back)
@@ -68,7 +70,7 @@ def test_a_clock_that_goes_back_repeats_no_run(clock: Clock, back: timedelta) ->
     assert clock.runs() == [("13:00", "started"), ("14:00", "started")]
 
 
-def test_a_schedule_goes_on_after_a_wrong_date_was_corrected(clock: Clock) -> None:
+def test_a_schedule_goes_on_after_a_wrong_date_was_corrected(clock: ScheduleClock) -> None:
     clock.set()
     clock.at(ONE + 10 * DAY)
     clock.at(BEGIN)
@@ -76,7 +78,7 @@ def test_a_schedule_goes_on_after_a_wrong_date_was_corrected(clock: Clock) -> No
     assert clock.runs("%d %H:%M")[-1] == ("26 14:00", "started")
 
 
-def test_time_marked_missed_under_a_wrong_date_still_gets_its_run(clock: Clock) -> None:
+def test_time_marked_missed_under_a_wrong_date_still_gets_its_run(clock: ScheduleClock) -> None:
     clock.set()
     for moment in (ONE + 10 * DAY, BEGIN, ONE):
         clock.at(moment)
@@ -91,7 +93,9 @@ def test_time_marked_missed_under_a_wrong_date_still_gets_its_run(clock: Clock) 
         ("all", [("13:00", "started"), ("14:00", "started"), ("15:00", "started")]),
     ],
 )
-def test_missed_runs_after_downtime_follow_the_catch_up_policy(clock: Clock, if_missed, expected) -> None:
+def test_missed_runs_after_downtime_follow_the_catch_up_policy(
+    clock: ScheduleClock, if_missed, expected
+) -> None:
     clock.set(IfMissed=if_missed)
     for _ in range(4):
         clock.at(ONE + 2.5 * HOUR)
@@ -108,7 +112,7 @@ def test_missed_runs_after_downtime_follow_the_catch_up_policy(clock: Clock, if_
         ("replace", ["cancelled", "skipped", "completed"]),
     ],
 )
-def test_runs_of_one_schedule_never_overlap(clock: Clock, if_running, expected) -> None:
+def test_runs_of_one_schedule_never_overlap(clock: ScheduleClock, if_running, expected) -> None:
     clock.set(IfRunning=if_running, DeadlineSeconds=86_400)
     for hour in range(3):
         clock.at(ONE + hour * HOUR, work=False)
@@ -122,7 +126,7 @@ class Killed(BaseException):
     """The end of a worker: nothing catches it, and the database rolls its open transaction back."""
 
 
-def test_a_worker_that_is_killed_at_any_write_leaves_one_run(clock: Clock) -> None:
+def test_a_worker_that_is_killed_at_any_write_leaves_one_run(clock: ScheduleClock) -> None:
     clock.set()
     for last in count():
         writes = count()
@@ -142,7 +146,7 @@ def test_a_worker_that_is_killed_at_any_write_leaves_one_run(clock: Clock) -> No
     assert last > 5
 
 
-def test_concurrent_workers_create_only_one_deployment_per_run(clock: Clock, monkeypatch) -> None:
+def test_concurrent_workers_create_only_one_deployment_per_run(clock: ScheduleClock, monkeypatch) -> None:
     clock.set()
     checked = checks.check_run_price
 
@@ -156,7 +160,7 @@ def test_concurrent_workers_create_only_one_deployment_per_run(clock: Clock, mon
     assert (clock.runs(), Deployment.objects.count()) == ([("13:00", "started")], 1)
 
 
-def test_the_sweep_wakes_a_worker_at_the_due_second(clock: Clock, monkeypatch) -> None:
+def test_the_sweep_wakes_a_worker_at_the_due_second(clock: ScheduleClock, monkeypatch) -> None:
     key, woken = clock.set()["Schedule"]["ID"], []
     monkeypatch.setattr(
         sweep, "enqueue_on_commit", lambda _, key, *, queue, after_s: woken.append((key, after_s))
@@ -166,7 +170,7 @@ def test_the_sweep_wakes_a_worker_at_the_due_second(clock: Clock, monkeypatch) -
     assert woken == [(key, 2), (key, 0)]
 
 
-def test_paused_schedule_has_only_manual_runs(clock: Clock) -> None:
+def test_paused_schedule_has_only_manual_runs(clock: ScheduleClock) -> None:
     clock.set()
     assert clock.scene.ask("schedule/pause", ID="nightly")["Next"] == []
     clock.at(ONE + HOUR / 2)
@@ -179,7 +183,7 @@ def test_paused_schedule_has_only_manual_runs(clock: Clock) -> None:
 
 
 def test_old_runs_are_pruned_with_their_deployments_and_skips_evict_no_logs(
-    clock: Clock, monkeypatch
+    clock: ScheduleClock, monkeypatch
 ) -> None:
     monkeypatch.setattr(runs, "NUMBERS", replace(NUMBERS, schedule_runs_kept=2))
     clock.set()
@@ -194,7 +198,7 @@ def test_old_runs_are_pruned_with_their_deployments_and_skips_evict_no_logs(
     assert Deployment.objects.filter(delete_wanted=False).count() == 2
 
 
-def test_deleting_a_schedule_deletes_ended_runs_and_detaches_running_ones(clock: Clock) -> None:
+def test_deleting_a_schedule_deletes_ended_runs_and_detaches_running_ones(clock: ScheduleClock) -> None:
     clock.set()
     clock.at(ONE)
     clock.at(ONE + HOUR, work=False)
@@ -204,7 +208,7 @@ def test_deleting_a_schedule_deletes_ended_runs_and_detaches_running_ones(clock:
     assert not (Schedule.objects.exists() or ScheduleRun.objects.exists())
 
 
-def test_run_that_causes_skipped_times_is_notified_once(clock: Clock) -> None:
+def test_run_that_causes_skipped_times_is_notified_once(clock: ScheduleClock) -> None:
     clock.set()
     for hour in range(4):
         clock.at(ONE + hour * HOUR, work=False)

@@ -15,8 +15,8 @@ from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.sleep import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
 from node.models import Peer
-from tests.unit.deployments.needs.test_warnings import decline
-from tests.unit.deployments.played_site import steps
+from tests.unit.deployments.needs.test_warnings import decline_command
+from tests.unit.deployments.played_site import step_parts
 from tests.unit.deployments.remote.test_changing_parts import pair, release
 
 __all__ = ["pair", "release"]
@@ -30,7 +30,7 @@ def put_to_sleep(pair, there):
         mark_asleep(pair, timezone.now())
     deployment_advance(pair.pk)
     there.status = "Completed"
-    steps(pair)
+    step_parts(pair)
     assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
 
 
@@ -39,7 +39,7 @@ def test_provider_is_informed_when_a_sleeping_deployment_is_stopped(pair, there)
     request_deployment_stop(pair, "enough")
     due = find_due_part_message(pair.parts.get(), timezone.now())
     assert due is not None and "Asleep" not in due.payload
-    steps(pair)
+    step_parts(pair)
     assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
 
 
@@ -53,10 +53,10 @@ def test_provider_is_informed_when_a_sleeping_deployment_without_containers_is_d
 def test_giving_up_a_provider_warns_about_work_sleeping_there(pair, there):
     put_to_sleep(pair, there)
     for command in ("block", "end"):
-        assert "can no longer use" in decline(
+        assert "can no longer use" in decline_command(
             get_site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
         )
-    assert "has chosen" in decline(pair.owner, "node/deployment/consent/own", Only=True)
+    assert "has chosen" in decline_command(pair.owner, "node/deployment/consent/own", Only=True)
 
 
 def test_provider_keeps_a_job_outside_its_hours(pair, there):

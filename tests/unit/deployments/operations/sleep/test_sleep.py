@@ -42,9 +42,15 @@ from node.notice.models import Notice
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.sleeping import fall_asleep, look
+from tests.unit.deployments.sleeping import check_for_idleness, fall_asleep
 from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import changed, played, service, tree, worked
+from tests.unit.deployments.updating import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+    run_worker_step,
+)
 from workers.tasks.orchestrate import demand
 
 __all__ = ["check_predicted_facts", "site"]
@@ -57,22 +63,22 @@ def unmeasured(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
 
 
-def notebook(**services):
-    return tree(**services or {"lab": service(cores=1.5)}) | {
+def make_notebook(**services):
+    return make_service_ensemble(**services or {"lab": make_service(cores=1.5)}) | {
         "sleep_after": "30m",
         "metadata": {"name": "lab"},
     }
 
 
-def running(site, given=None, who=None, **asked):
-    row = world.submit(site.node, who or site.alice, given or notebook(), **asked)
-    played(row)
+def start_notebook(site, given=None, who=None, **asked):
+    row = world.submit_ensemble(site.node, who or site.alice, given or make_notebook(), **asked)
+    run_until_settled(row)
     return row
 
 
-def woken(row):
+def wake_deployment(row):
     wake_sleeping_deployment(row.pk, "bob")
-    played(row)
+    run_until_settled(row)
     return row
 
 
@@ -81,15 +87,15 @@ def ask(site, path, **payload):
 
 
 def test_owner_is_notified_only_before_the_first_sleep(site):
-    row = running(site)
-    look(row, 23)
+    row = start_notebook(site)
+    check_for_idleness(row, 23)
     assert not Notice.objects.exists()
-    look(row, 25)
+    check_for_idleness(row, 25)
     assert row.status == "Running"
-    look(row, 31)
+    check_for_idleness(row, 31)
     assert (row.status, row.outcome, row.shown) == ("Completed", "stopped", "sleeping")
     assert not Reservation.objects.exists()
-    fall_asleep(woken(row))
+    fall_asleep(wake_deployment(row))
     for line in row.events.filter(untold=True):
         notify_of_timeline_event(line.pk)
     assert Notice.objects.get().title.startswith("lab sleeps in 6 min")
@@ -106,15 +112,15 @@ def test_owner_is_notified_only_before_the_first_sleep(site):
     ],
 )
 def test_busy_or_unmeasured_deployment_never_sleeps(site, activity):
-    row = running(site)
+    row = start_notebook(site)
     for hours in (1, 2, 3):
-        look(row, hours * 60, activity)
-    look(row, 200)
+        check_for_idleness(row, hours * 60, activity)
+    check_for_idleness(row, 200)
     assert row.status == "Running" and not Notice.objects.exists()
 
 
 def test_low_traffic_counts_as_activity_only_on_a_public_port():
-    spec = world.parse_or_refuse(notebook())[0].allocations["lab"]
+    spec = world.parse_or_refuse(make_notebook())[0].allocations["lab"]
     assert [is_busy(spec, InstanceActivity(0, 300), cores=1, public=public) for public in (True, False)] == [
         True,
         False,
@@ -122,7 +128,7 @@ def test_low_traffic_counts_as_activity_only_on_a_public_port():
 
 
 def test_activity_is_computed_only_from_two_recent_samples_of_one_attempt(site):
-    row, now = running(site), timezone.now()
+    row, now = start_notebook(site), timezone.now()
     lab = row.allocations.get()
 
     def sample(age_s, cpu_s, attempt=1):
@@ -139,71 +145,71 @@ def test_activity_is_computed_only_from_two_recent_samples_of_one_attempt(site):
 
 
 def test_use_resets_the_idle_timer(site):
-    row = running(site)
-    look(row, 25)
+    row = start_notebook(site)
+    check_for_idleness(row, 25)
     record_deployment_uses([row.pk], timezone.now() + timedelta(minutes=29))
     for minutes in (30, 59):
-        look(row, minutes)
+        check_for_idleness(row, minutes)
         assert row.status == "Running"
-    look(row, 61)
+    check_for_idleness(row, 61)
     assert row.sleeping
 
 
 def test_wake_reuses_the_container_and_the_price(site):
-    row = running(site)
+    row = start_notebook(site)
     before, rounds = row.allocations.get(), list(row.bid_requests.all())
-    after = woken(fall_asleep(row)).instances.get()
+    after = wake_deployment(fall_asleep(row)).instances.get()
     assert (row.status, row.asleep_at, after.pk, after.attempt) == ("Running", None, before.pk, 2)
     assert after.workload.keep_container and list(row.bid_requests.all()) == rounds
     assert row.events.filter(text="bob woke it").exists()
 
 
 def test_wake_without_capacity_queues_and_keeps_the_container(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     before = row.allocations.get()
-    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    other = start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
     assert other.status == "Running"
-    assert woken(row).status == "Preparing"
+    assert wake_deployment(row).status == "Preparing"
     assert describe_wake_progress(row.pk) == "it waits for capacity, at place 1 of 1 in the queue"
     site.ask(site.bob, "shutdown", ID=other.pk)
-    played(other)
+    run_until_settled(other)
     handle_freed_resources(site.node)
-    played(row)
+    run_until_settled(row)
     assert (row.status, row.instances.get().pk) == ("Running", before.pk)
     assert row.bid_requests.filter(round=before.round).exists()
 
 
 def test_version_applied_while_queued_is_the_one_that_wakes(site):
-    row = fall_asleep(running(site))
-    running(site, tree(job=service(cores=1.5)), site.bob)
-    changed(woken(row), notebook(lab=service(2, cores=0.25)))
-    played(row)
+    row = fall_asleep(start_notebook(site))
+    start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
+    change_ensemble(wake_deployment(row), make_notebook(lab=make_service(2, cores=0.25)))
+    run_until_settled(row)
     assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
 
 
 def test_wake_that_timed_out_in_the_queue_is_retried_on_next_use(site):
-    row = fall_asleep(running(site))
-    other = running(site, tree(job=service(cores=1.5)), site.bob)
-    rows, earlier = type(row).objects.filter(pk=woken(row).pk), timezone.now() - timedelta(hours=1)
+    row = fall_asleep(start_notebook(site))
+    other = start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
+    rows, earlier = type(row).objects.filter(pk=wake_deployment(row).pk), timezone.now() - timedelta(hours=1)
     rows.update(queue_until=earlier)
-    played(row)
+    run_until_settled(row)
     assert (row.status, row.sleeping) == ("Failed", True)
     with pytest.raises(Refusal, match="cannot wake: not placed"):
-        woken(row)
+        wake_deployment(row)
     site.ask(site.bob, "shutdown", ID=other.pk)
-    played(other)
+    run_until_settled(other)
     rows.update(completed_at=earlier)
-    assert woken(row).status == "Running"
+    assert wake_deployment(row).status == "Running"
 
 
 def test_redeployable_deployment_wakes_elsewhere_if_its_machine_is_full(site):
-    given = notebook()
+    given = make_notebook()
     given["nodes"]["here"]["failure_recovery"] = "redeploy"
-    row = fall_asleep(running(site, given))
-    running(site, tree(job=service(cores=1.5)), site.bob)
+    row = fall_asleep(start_notebook(site, given))
+    start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
     second = world.make_node()
     Node.objects.update(last_seen_at=timezone.now())
-    played(woken(row))
+    run_until_settled(wake_deployment(row))
     assert (row.status, row.asleep_at, row.allocations.get().node) == ("Running", None, second)
 
 
@@ -211,48 +217,48 @@ def test_redeployable_deployment_wakes_elsewhere_if_its_machine_is_full(site):
     ("volumes", "cores_elsewhere"), [([], 0), ([], 1), (DATA, 2)], ids=["alone", "small", "volume"]
 )
 def test_deployment_bound_to_its_machine_waits_with_its_container(site, volumes, cores_elsewhere):
-    given = notebook(lab=service(cores=1.5, volume=volumes))
+    given = make_notebook(lab=make_service(cores=1.5, volume=volumes))
     given["nodes"]["here"]["failure_recovery"] = "redeploy"
-    row = fall_asleep(running(site, given))
+    row = fall_asleep(start_notebook(site, given))
     before = row.allocations.get()
-    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    other = start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
     if cores_elsewhere:
         world.make_node(cpu_centicores=cores_elsewhere * 100)
         Node.objects.update(last_seen_at=timezone.now())
-    assert (woken(row).status, row.instances.get().desired) == ("Preparing", "run")
+    assert (wake_deployment(row).status, row.instances.get().desired) == ("Preparing", "run")
     site.ask(site.bob, "shutdown", ID=other.pk)
-    played(other)
+    run_until_settled(other)
     handle_freed_resources(site.node)
-    played(row)
+    run_until_settled(row)
     assert (row.status, row.instances.get().pk) == ("Running", before.pk)
 
 
 def test_manually_stopped_service_stays_stopped_after_a_wake(site):
-    row = running(site, notebook(lab=service(), debug=service()))
+    row = start_notebook(site, make_notebook(lab=make_service(), debug=make_service()))
     request_allocation_stop(row.allocations.get(name="debug"), actor="", name="alice")
-    played(row)
-    woken(fall_asleep(row))
+    run_until_settled(row)
+    wake_deployment(fall_asleep(row))
     assert dict(row.allocations.values_list("name", "status")) == {"lab": "running", "debug": "terminated"}
 
 
 def test_failed_task_stays_failed_after_a_wake(site):
-    row = running(site, notebook(lab=service(), job=service() | {"type": "task"}))
-    world.ended(row.allocations.get(name="job"), "exit_code", 1)
-    played(row)
+    row = start_notebook(site, make_notebook(lab=make_service(), job=make_service() | {"type": "task"}))
+    world.report_ended(row.allocations.get(name="job"), "exit_code", 1)
+    run_until_settled(row)
     for _ in range(2):
-        assert woken(fall_asleep(row)).status == "Running"
+        assert wake_deployment(fall_asleep(row)).status == "Running"
         assert row.allocations.values_list("status", "attempt").get(name="job") == ("failed", 1)
 
 
 def test_stopped_deployment_is_not_woken_by_use(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     site.ask(site.alice, "shutdown", ID="lab")
-    assert woken(row).shown == "stopped"
+    assert wake_deployment(row).shown == "stopped"
     assert Sleep.objects.get().ended_at
 
 
 def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
-    row, lock = fall_asleep(running(site)), QuerySet.select_for_update
+    row, lock = fall_asleep(start_notebook(site)), QuerySet.select_for_update
 
     def after_a_wake(rows, **options):
         monkeypatch.setattr(QuerySet, "select_for_update", lock)
@@ -261,30 +267,30 @@ def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
 
     monkeypatch.setattr(QuerySet, "select_for_update", after_a_wake)
     request_deployment_stop(row, "enough")
-    played(row)
+    run_until_settled(row)
     assert row.events.filter(text="bob woke it").exists()
     assert (row.desired, row.asleep_at) == ("stop", None)
 
 
 def test_wake_is_refused_beyond_the_owners_quota(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     ask(site, "/dms/node/quota/set", Identity="alice", Deployments=1)
-    running(site, tree(other=service()))
+    start_notebook(site, make_service_ensemble(other=make_service()))
     with pytest.raises(Refusal, match=r"cannot wake.*quota"):
-        woken(row)
+        wake_deployment(row)
     row.refresh_from_db()
     assert row.sleeping and Notice.objects.filter(title="lab cannot wake").count() == 1
 
 
 def test_the_work_of_a_closed_account_does_not_wake(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     type(site.alice.user).objects.filter(pk=site.alice.user_id).update(is_active=False)
     with pytest.raises(Refusal, match="is closed"):
-        woken(row)
+        wake_deployment(row)
 
 
 def test_terminal_request_wakes_a_deployment_only_for_authorized_users(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     for who, code, sleeping in ((site.bob, "not_found", True), (site.alice, "waking", False)):
         with pytest.raises(Refusal) as refused:
             invoke(
@@ -295,23 +301,28 @@ def test_terminal_request_wakes_a_deployment_only_for_authorized_users(site):
 
 
 def test_sleeping_deployment_is_not_treated_as_ended(site):
-    given = notebook(lab=service(volume=DATA))
-    row = running(site, given)
+    given = make_notebook(lab=make_service(volume=DATA))
+    row = start_notebook(site, given)
     after = [After(name=row.pk, any_end=True)]
-    world.submit(site.node, site.alice, world.ensemble({"next": world.allocation()}), after=after)
+    world.submit_ensemble(
+        site.node, site.alice, world.make_ensemble({"next": world.make_allocation()}), after=after
+    )
     fall_asleep(row)
     assert site.ask(site.alice, "prune", All=True)["Total"] == 0
     assert prune_old_deployments(timezone.now() + timedelta(days=4_000)) == 0
     assert not list_due_waiters()
     assert [work.by for work in iter_planned_work()] == [row]
     with pytest.raises(Refusal, match="writes to the same volume"):
-        running(site, given)
+        start_notebook(site, given)
 
 
 def test_list_distinguishes_sleeping_from_stopped_deployments(site):
-    row, other = fall_asleep(running(site)), running(site, tree(other=service()))
+    row, other = (
+        fall_asleep(start_notebook(site)),
+        start_notebook(site, make_service_ensemble(other=make_service())),
+    )
     site.ask(site.alice, "shutdown", ID=other.pk)
-    played(other)
+    run_until_settled(other)
     assert load_deployment_listing(site.alice, {}).totals == {"sleeping": 1, "stopped": 1}
     for state, expected in (("sleeping", row), ("stopped", other)):
         assert [line.deployment for line in load_deployment_listing(site.alice, {"status": state}).rows] == [
@@ -320,51 +331,51 @@ def test_list_distinguishes_sleeping_from_stopped_deployments(site):
 
 
 def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
-    old = fall_asleep(running(site))
-    new = world.submit(site.node, site.alice, notebook(), replace_same=True)
+    old = fall_asleep(start_notebook(site))
+    new = world.submit_ensemble(site.node, site.alice, make_notebook(), replace_same=True)
     old.refresh_from_db()
     assert old.sleeping
     with CaptureQueriesContext(connection):  # the plan cannot foresee that a predecessor has ended already
-        played(new)
-    played(new)
-    assert (new.status, woken(old).shown) == ("Running", "stopped")
+        run_until_settled(new)
+    run_until_settled(new)
+    assert (new.status, wake_deployment(old).shown) == ("Running", "stopped")
 
 
 def test_deployment_wakes_while_its_successor_waits_and_only_one_writes(site):
-    given = notebook(lab=service(volume=DATA))
-    old = fall_asleep(running(site, given))
-    new = world.submit(site.node, site.alice, given, replace_same=True)
+    given = make_notebook(lab=make_service(volume=DATA))
+    old = fall_asleep(start_notebook(site, given))
+    new = world.submit_ensemble(site.node, site.alice, given, replace_same=True)
     deployment_advance(new.pk)
-    assert woken(old).status == "Running"
-    worked(new)
-    played(new)
+    assert wake_deployment(old).status == "Running"
+    run_worker_step(new)
+    run_until_settled(new)
     assert (old.instances.get().status, new.instances.get().execution_id) == ("running", "")
-    played(old)
-    played(new)
-    assert (new.status, woken(old).shown) == ("Running", "stopped")
+    run_until_settled(old)
+    run_until_settled(new)
+    assert (new.status, wake_deployment(old).shown) == ("Running", "stopped")
     with pytest.raises(Refusal, match="writes to the same volume"):
         site.ask(site.alice, "start", ID=old.pk)
 
 
 def test_new_version_starts_a_sleeping_deployment(site):
-    row = fall_asleep(running(site))
-    changed(row, notebook(lab=service(2)))
-    played(row)
+    row = fall_asleep(start_notebook(site))
+    change_ensemble(row, make_notebook(lab=make_service(2)))
+    run_until_settled(row)
     assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
 
 
 def test_use_does_not_wake_a_deployment_outside_its_hours(site):
-    row = fall_asleep(running(site, notebook() | {"hours": "mon-sun 08:00-18:00"}))
+    row = fall_asleep(start_notebook(site, make_notebook() | {"hours": "mon-sun 08:00-18:00"}))
     evening = timezone.now().replace(hour=20) + timedelta(days=1)
     advance_schedule(Schedule.objects.get().pk, evening)
-    assert woken(row).shown == "stopped"
+    assert wake_deployment(row).shown == "stopped"
     advance_schedule(Schedule.objects.get().pk, evening + timedelta(hours=13))
-    played(row)
+    run_until_settled(row)
     assert row.status == "Running"
 
 
 def test_usage_reports_the_hours_saved_by_sleep(site):
-    row = fall_asleep(running(site))
+    row = fall_asleep(start_notebook(site))
     later = row.asleep_at + timedelta(hours=4)
     assert sum_sleep_savings(site.alice, Period.DAY, later).figures()["cores_held"] == 6
     assert sum_sleep_savings(site.alice, Period.NOW, later).figures()["cores_held"] == 1.5
@@ -380,14 +391,14 @@ def test_periodic_sweeps_make_no_extra_queries_for_sleeping_deployments(site):
 
     before = queries()
     for _ in range(3):
-        fall_asleep(running(site))
+        fall_asleep(start_notebook(site))
     assert queries() <= before
 
 
 @pytest.mark.parametrize(("asked", "hours"), [(None, 1), ("30m", 0.5), ("2d", 8), ("never", 8)])
 def test_operator_sets_default_and_maximum_idle_time_for_gpu_work(site, asked, hours):
     ask(site, "/dms/node/preferences/set", Preferences={"gpu_sleep_after": 1, "gpu_sleep_after_max": 8})
-    given = tree(lab=service()) | ({"sleep_after": asked} if asked else {})
+    given = make_service_ensemble(lab=make_service()) | ({"sleep_after": asked} if asked else {})
     assert apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])[1] == []
     given["allocations"]["lab"]["resources"]["gpus"] = [{}]
     ensemble, notices = apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])
@@ -397,9 +408,12 @@ def test_operator_sets_default_and_maximum_idle_time_for_gpu_work(site, asked, h
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (world.ensemble({"job": world.allocation()}, sleep_after="1h"), "only services sleep"),
-        (world.ensemble({"box": world.allocation("service")}, sleep_after="1h"), "only containers keep"),
-        (notebook() | {"sleep_after": 30}, "alone means nanoseconds"),
+        (world.make_ensemble({"job": world.make_allocation()}, sleep_after="1h"), "only services sleep"),
+        (
+            world.make_ensemble({"box": world.make_allocation("service")}, sleep_after="1h"),
+            "only containers keep",
+        ),
+        (make_notebook() | {"sleep_after": 30}, "alone means nanoseconds"),
     ],
 )
 def test_ensemble_that_cannot_sleep_is_refused_with_a_reason(given, said):
@@ -415,16 +429,16 @@ def test_form_writes_sleep_after_into_the_ensemble_and_reads_it_back(site):
 
 
 def test_owner_needs_no_role_in_the_team_to_wake_their_service(site):
-    row = running(site)
+    row = start_notebook(site)
     row.team = Team.objects.create(name="a", organisation=Organisation.objects.create(name="lab"))
     row.save()
     fall_asleep(row)
-    assert woken(row).status == "Running"
+    assert wake_deployment(row).status == "Running"
 
 
 @pytest.mark.parametrize(("tty", "status"), [(False, "Running"), (True, "Completed")])
 def test_idle_ssh_command_prevents_sleep_unless_it_has_a_terminal(site, tty, status):
-    row = running(site)
+    row = start_notebook(site)
     later = timezone.now() + timedelta(hours=2)
     ExecSession.objects.create(
         allocation=row.allocations.get(),
@@ -435,5 +449,5 @@ def test_idle_ssh_command_prevents_sleep_unless_it_has_a_terminal(site, tty, sta
         seen_at=later,
     )
     for minutes in (25, 60):
-        look(row, minutes)
+        check_for_idleness(row, minutes)
     assert row.status == status

@@ -55,8 +55,10 @@ def test_vm_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPa
     allocation.refresh_from_db()
 
     execution = {"type": "vm", "image": "/k/disk.raw"}
-    tree = world.ensemble({"server": world.allocation("service", executor="vm", execution=execution)})
-    of_ensemble = world.submit(node, alice, tree)
+    tree = world.make_ensemble(
+        {"server": world.make_allocation("service", executor="vm", execution=execution)}
+    )
+    of_ensemble = world.submit_ensemble(node, alice, tree)
     deployment_advance(of_ensemble.pk)
     assert world.started(Allocation.objects.get(deployment=of_ensemble))
     listed = ask(node, alice, "list")
@@ -103,12 +105,14 @@ def test_named_vm_image_is_available_to_all_users(
     }
     for name, file in names.items():
         execution = {"type": "vm", "image": name}
-        tree = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
-        params = world.submit(node, bob, tree).ensemble["V1"]["allocations"]["a"]["execution"]["params"]
+        tree = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
+        params = world.submit_ensemble(node, bob, tree).ensemble["V1"]["allocations"]["a"]["execution"][
+            "params"
+        ]
         assert (params["image"], params["files"]) == ("/files/image", [{"path": "/files/image"} | file])
     execution["image"] = "unknown"
     with pytest.raises(Refusal, match="this site has no image unknown"):
-        world.submit(node, bob, tree)
+        world.submit_ensemble(node, bob, tree)
 
     with pytest.raises(Refusal, match="alice has added the image"):
         ask(node, bob, "image/delete", Name="tiny")

@@ -28,25 +28,25 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def privileged() -> dict[str, Any]:
     execution = {"type": "docker", "image": "x:1", "privileged": True}
-    return world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
+    return world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
 
 
 def on_the_host() -> dict[str, Any]:
     volumes = [{"type": "local", "src": "/etc", "mountpoint": "/data"}]
-    return world.ensemble({"one": world.allocation(volumes=volumes)})
+    return world.make_ensemble({"one": world.make_allocation(volumes=volumes)})
 
 
 def test_node_with_the_allowance_takes_work_that_the_host_would_refuse() -> None:
     host, other = world.make_node(), world.make_node()
     Allowance.objects.create(node=other, allowance="privileged")
-    deployment = world.submit(host, world.make_owner(), privileged())
+    deployment = world.submit_ensemble(host, world.make_owner(), privileged())
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert deployment.allocations.get().node == other
 
 
 def test_disallowed_work_is_refused_at_once_if_no_other_node_could_take_it() -> None:
     with pytest.raises(Refusal) as refused:
-        world.submit(world.make_node(), world.make_owner(), privileged())
+        world.submit_ensemble(world.make_node(), world.make_owner(), privileged())
     assert refused.value.code == "confinement"
 
 

@@ -17,7 +17,7 @@ from node.machine.services.hardware import record_usage_sample
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.node.machines import CARD, FACTS, StillProbe
+from tests.unit.node.machines import CARD, FACTS, FixedProbe
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
@@ -48,17 +48,19 @@ def other_machine(cores: int) -> Node:
 
 def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: Node, owner: Identity) -> None:
     other = other_machine(2)
-    tree = world.ensemble({"one": world.allocation("service"), "two": world.allocation("service")})
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service"), "two": world.make_allocation("service")}
+    )
     for item in tree["allocations"].values():
         item["resources"] = {"cpu": {"cores": 1.5}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
     tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
     planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert planned.placeable
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}
-    made = world.submit(node, owner, tree)
+    made = world.submit_ensemble(node, owner, tree)
     deployment_advance(made.pk)
     assert {row.node for row in made.allocations.all()} == {node, other}
-    third = world.submit(node, owner, tree)
+    third = world.submit_ensemble(node, owner, tree)
     deployment_advance(third.pk)
     third.refresh_from_db()
     assert third.status == states.FAILED
@@ -67,8 +69,8 @@ def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: No
 def test_two_nodes_that_want_the_same_port_go_to_two_machines(node: Node, owner: Identity) -> None:
     other = other_machine(2)
     docker: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
-    tree = world.ensemble(
-        {"one": world.allocation("service", **docker), "two": world.allocation("service", **docker)}
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service", **docker), "two": world.make_allocation("service", **docker)}
     )
     tree["nodes"] = {
         name: {
@@ -77,7 +79,7 @@ def test_two_nodes_that_want_the_same_port_go_to_two_machines(node: Node, owner:
         }
         for name, its in (("a", "one"), ("b", "two"))
     }
-    made = world.submit(node, owner, tree)
+    made = world.submit_ensemble(node, owner, tree)
     deployment_advance(made.pk)
     made.refresh_from_db()
     assert {row.node for row in made.allocations.all()} == {node, other}, made.reasons
@@ -88,13 +90,15 @@ def gpu_nodes(*names: str, **gpu: Any) -> dict[str, Any]:
         "cpu": {"cores": 0.1}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}, "gpus": [gpu or {"vendor": "NVIDIA"}],
     }  # fmt: skip
     return {
-        "allocations": {name: world.allocation("service", resources=resources, **DOCKER) for name in names},
+        "allocations": {
+            name: world.make_allocation("service", resources=resources, **DOCKER) for name in names
+        },
         "nodes": {f"on-{name}": {"allocations": [name]} for name in names},
     }
 
 
 def give_one_gpu_each(monkeypatch, *nodes):
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     for node in nodes:
         Node.objects.filter(pk=node.pk).update(hardware=FACTS.document())
         Onboarding.objects.filter(node=node).update(gpus=[CARD.document()])
@@ -109,7 +113,7 @@ def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(
     tree = gpu_nodes("a", "b")
     planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}, planned.reasons
-    made = world.submit(node, owner, tree)
+    made = world.submit_ensemble(node, owner, tree)
     assert deployment_advance(made.pk) == states.PROVISIONING
     assert {row.node for row in made.allocations.all()} == {node, other}
     lost = Bid.objects.filter(verdict=Bid.Verdict.LOST).values_list("why", flat=True)
@@ -123,7 +127,7 @@ def test_three_nodes_with_gpus_do_not_go_to_two_machines_with_one_each(
     node: Node, owner: Identity, monkeypatch
 ) -> None:
     give_one_gpu_each(monkeypatch, node, other_machine(2))
-    made = world.submit(node, owner, gpu_nodes("a", "b", "c"))
+    made = world.submit_ensemble(node, owner, gpu_nodes("a", "b", "c"))
     assert deployment_advance(made.pk) == states.FAILED
     made.refresh_from_db()
     assert {reason["check"] for reason in made.reasons} == {"gpus"}

@@ -53,9 +53,9 @@ def other() -> Identity:
 def large(node: Node) -> dict[str, Any]:
     """An ensemble that takes all cores but a half."""
     cores = ledger(node).onboarded.cpu_centicores / 100 - 0.5
-    root = world.ensemble(
+    root = world.make_ensemble(
         {
-            "one": world.allocation(
+            "one": world.make_allocation(
                 "service", executor="docker", execution={"type": "docker", "image": "web:1"}
             )
         }

@@ -10,14 +10,16 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.django_db
 
 
-def test_bid_request_is_found_by_number_or_by_id(site: Site) -> None:
-    deployment_advance(world.submit(site.node, site.alice, world.ensemble({"one": world.allocation()})).pk)
+def test_bid_request_is_found_by_number_or_by_id(site: BehaviorSite) -> None:
+    deployment_advance(
+        world.submit_ensemble(site.node, site.alice, world.make_ensemble({"one": world.make_allocation()})).pk
+    )
 
     def ask(what: str, **payload: Any) -> dict[str, Any]:
         path = f"/dms/node/bids/{what}"

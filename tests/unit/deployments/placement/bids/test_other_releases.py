@@ -15,9 +15,9 @@ from tests.unit.deployments.world import parse_or_refuse
 
 
 def requested(**execution: object) -> RequestedEnsemble:
-    allocation = world.allocation("service")
+    allocation = world.make_allocation("service")
     allocation["execution"] |= execution
-    return RequestedEnsemble.from_ensemble(parse_or_refuse(world.ensemble({"one": allocation}))[0])
+    return RequestedEnsemble.from_ensemble(parse_or_refuse(world.make_ensemble({"one": allocation}))[0])
 
 
 def site(version: str, *, greeted: bool = True) -> Peer:

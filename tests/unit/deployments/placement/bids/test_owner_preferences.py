@@ -7,7 +7,13 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan.services import plan_placement
-from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
+from tests.unit.deployments.world import (
+    make_allocation,
+    make_ensemble,
+    make_node,
+    make_owner,
+    submit_ensemble,
+)
 
 pytestmark = pytest.mark.django_db
 
@@ -21,12 +27,12 @@ def test_deployment_refused_by_preferences_lists_every_reason() -> None:
         "owners": {"allow": [], "deny": [owner.did]},
     }
     node.save()
-    tree = ensemble({"one": allocation()}, metadata={"price": "0.5 EUR"})
+    tree = make_ensemble({"one": make_allocation()}, metadata={"price": "0.5 EUR"})
     expected = {f"preferences.{name}" for name in ("executors", "owner_share", "min_price", "owners")}
     assert {
         line["check"] for line in plan_placement(owner=owner, node=node, ensemble=tree).reasons
     } == expected
-    deployment = submit(node, owner, tree)
+    deployment = submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     (bid,) = Bid.objects.filter(request__deployment=deployment, request__round=1)
     assert {line["check"] for line in bid.reasons} == expected
@@ -43,5 +49,5 @@ def test_deployment_that_matches_the_preferences_is_placeable() -> None:
         "owners": {"allow": [owner.did], "deny": []},
     }
     node.save()
-    tree = ensemble({"one": allocation()}, metadata={"price": "1.00 EUR"})
+    tree = make_ensemble({"one": make_allocation()}, metadata={"price": "1.00 EUR"})
     assert plan_placement(owner=owner, node=node, ensemble=tree).placeable

@@ -15,7 +15,7 @@ from deployments.placement.bids.services.bidding import offers
 from deployments.spec.ensemble import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
 from node.models import Node
-from tests.support.reports import allocation_started
+from tests.support.reports import report_started
 from tests.unit.deployments import world
 
 APP = {"type": "docker", "image": "app"}
@@ -24,7 +24,9 @@ STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
 
 def requested(platform: str) -> RequestedEnsemble:
     execution: dict[str, Any] = {"type": "docker", "image": "app", "platform": platform}
-    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+    tree = world.make_ensemble(
+        {"web": world.make_allocation("service", executor="docker", execution=execution)}
+    )
     return RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble())
 
 
@@ -74,7 +76,9 @@ def test_node_declines_features_that_its_engine_lacks(
 ) -> None:
     node = world.make_node()
     node.executors = {"docker": {"available": True, "cannot": list(EngineTraits(podman=podman).limitations)}}
-    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=APP) | members})
+    tree = world.make_ensemble(
+        {"web": world.make_allocation("service", executor="docker", execution=APP) | members}
+    )
     own, owner = (
         RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble()),
         world.make_owner(),
@@ -92,7 +96,7 @@ def test_vm_can_require_kvm(works: bool) -> None:
     node.executors = {"vm": {"available": True, "platforms": ["kvm"] if works else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "kvm": True}
-    ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
+    ensemble = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
     asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert RequestedNode.parse(asked.nodes[0].document()).platforms[0][0] == "kvm"
     owner = world.make_owner()
@@ -100,7 +104,7 @@ def test_vm_can_require_kvm(works: bool) -> None:
     assert [reason["path"] for reason in reasons] == ([] if works else ["allocations.a.execution.kvm"])
     if not works:
         del execution["kvm"]
-    deployment_advance(world.submit(node, owner, ensemble).pk)
+    deployment_advance(world.submit_ensemble(node, owner, ensemble).pk)
     assert Bid.objects.get().bid["Terms"]["Guests"] == ("kvm" if works else "emulated")
 
 
@@ -111,7 +115,7 @@ def test_vm_can_require_uefi(there: bool) -> None:
     node.executors = {"vm": {"available": True, "platforms": ["uefi"] if there else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "uefi": True}
-    ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
+    ensemble = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
     asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
     (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
@@ -123,8 +127,8 @@ def test_vm_on_a_node_without_docker_cannot_publish_ports() -> None:
     node = world.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["alone"]}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
-    tree = world.ensemble(
-        {"a": world.allocation(executor="vm", execution={"type": "vm", "image": "/a/disk"})}
+    tree = world.make_ensemble(
+        {"a": world.make_allocation(executor="vm", execution={"type": "vm", "image": "/a/disk"})}
     )
     for ports, checks in (([], []), ([{"public": 0, "private": 22, "allocation": "a"}], ["port"])):
         tree["nodes"]["here"]["ports"] = ports
@@ -135,11 +139,11 @@ def test_vm_on_a_node_without_docker_cannot_publish_ports() -> None:
 
 @pytest.mark.django_db
 def test_limits_the_node_could_not_apply_are_noted_on_the_allocation() -> None:
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"a": world.allocation()})
+    deployment = world.submit_ensemble(
+        world.make_node(), world.make_owner(), world.make_ensemble({"a": world.make_allocation()})
     )
     deployment_advance(deployment.pk)
     rows = Allocation.objects.select_related("deployment", "owner", "node__identity")
     notes = ["the container engine cannot limit CPU", "its labels are not set"]
-    assert allocation_started(rows.get(), priv_addr="", started_at=timezone.now(), notes=notes)
+    assert report_started(rows.get(), priv_addr="", started_at=timezone.now(), notes=notes)
     assert AllocationSerializer(rows.get()).data["notes"] == "\n".join(notes)

@@ -39,8 +39,8 @@ from node.outside import OUTSIDE
 from node.volume.person_keys import derive_person_key
 from tests.unit.deployments import played_site, world
 from tests.unit.deployments.played_orchestrator import commit
-from tests.unit.deployments.played_site import Provider
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import FakeProvider
+from tests.unit.node.doorway import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 OLD, NEW = "ab" * 32, "cd" * 32
@@ -60,9 +60,11 @@ def owner(node: Node) -> Identity:
 
 def tree(cores: float, *public: int, **root: Any) -> dict[str, Any]:
     """Return an ensemble of one service. The node has two cores."""
-    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web"})
+    service = world.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "web"}
+    )
     service["resources"]["cpu"] = {"cores": cores}
-    made = world.ensemble({"web": service}, **root)
+    made = world.make_ensemble({"web": service}, **root)
     ports = [
         {"public": port, "private": 80 + number, "allocation": "web"} for number, port in enumerate(public)
     ]
@@ -73,7 +75,7 @@ def tree(cores: float, *public: int, **root: Any) -> dict[str, Any]:
 def deployed(
     node: Node, owner: Identity, given: dict[str, Any], *after: Deployment, **asked: Any
 ) -> Deployment:
-    row = world.submit(node, owner, given, **asked)
+    row = world.submit_ensemble(node, owner, given, **asked)
     Deployment.objects.filter(pk=row.pk).update(predecessors=[one.pk for one in after])
     deployment_advance(row.pk)
     row.refresh_from_db()
@@ -129,7 +131,7 @@ def test_predecessor_usage_comes_from_its_newest_sample(node: Node, owner: Ident
 
 def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1))
-    new = world.submit(node, owner, tree(1.5))
+    new = world.submit_ensemble(node, owner, tree(1.5))
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk])
     set_quota(owner, {"cpu_centicores": 150, "deployments": 1})
     deployment_advance(new.pk)
@@ -216,10 +218,10 @@ def test_job_without_a_person_key_lends_to_any_job_of_its_site(node: Node) -> No
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 def test_predecessors_are_sent_only_to_sites_that_run_them_and_support_the_field(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    old = played_site.running(here, there)
-    new = played_site.submitted(here)
+    old = played_site.start_remote_deployment(here, there)
+    new = played_site.submit_deployment(here)
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk, NEW])
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
     peer.version = "0.3.0"

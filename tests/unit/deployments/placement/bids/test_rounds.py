@@ -24,16 +24,24 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import CHANGING, WHOLE, Provider, again, bids_in, steps, submitted
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    WHOLE,
+    FakeProvider,
+    again,
+    collect_bids,
+    step_parts,
+    submit_deployment,
+)
 from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import House
-from tests.unit.node.other_site import Other
+from tests.unit.node.doorway import LocalSite
+from tests.unit.node.other_site import FakeSite
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
-def able(here: House) -> None:
+def offer_own_capacity(here: LocalSite) -> None:
     """Let this site have room of its own."""
     Onboarding.objects.create(
         node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
@@ -49,11 +57,11 @@ def past(seconds: float, *, begun: bool) -> None:
 
 @pytest.mark.parametrize("begun", [False, True])
 def test_round_whose_collector_died_is_resumed_by_the_next(
-    here: House, there: Provider, begun: bool, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, there: FakeProvider, begun: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = []
     monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: sent.append((task, *args)))
-    deployment = submitted(here)
+    deployment = submit_deployment(here)
     past(NUMBERS.bid_window_s + NUMBERS.sites_sweep_s, begun=begun)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.PREPARING
@@ -66,14 +74,14 @@ def test_round_whose_collector_died_is_resumed_by_the_next(
 
 @pytest.mark.parametrize("given", [True, False])
 def test_site_met_through_a_common_peer_is_asked_if_a_token_allows_it(
-    here: House, there: Provider, given: bool
+    here: LocalSite, there: FakeProvider, given: bool
 ) -> None:
     """It may have joined the common one, too: what that has given this site counts there then."""
     Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
     if given:
-        token = Other().token(here.node.identity.did, "/dms/deployment", depth=1)
+        token = FakeSite().token(here.node.identity.did, "/dms/deployment", depth=1)
         Anchor.objects.create(kind=Anchor.Kind.PROVIDE, key=token.key, token=token.document())
-    submitted(here)
+    submit_deployment(here)
     request = BidRequest.objects.get()
     assert request.asked == ([there.other.did] if given else [])
     assert ("has no token that allows it to call" in str(request.unanswered)) is not given
@@ -81,11 +89,11 @@ def test_site_met_through_a_common_peer_is_asked_if_a_token_allows_it(
 
 @pytest.mark.parametrize("fits", [False, True])
 def test_without_a_collector_the_local_bids_are_used_if_they_fit(
-    here: House, there: Provider, fits: bool
+    here: LocalSite, there: FakeProvider, fits: bool
 ) -> None:
     if fits:
-        able(here)
-    deployment = submitted(here)
+        offer_own_capacity(here)
+    deployment = submit_deployment(here)
     past(NUMBERS.round_uncollected_s, begun=False)
     deployment_advance(deployment.pk)
     assert again(deployment).status == (states.PROVISIONING if fits else states.PREPARING)
@@ -100,7 +108,7 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
     def locked(*_):
         raise OperationalError("database is locked")
 
-    deployment = submitted(here)
+    deployment = submit_deployment(here)
     with monkeypatch.context() as patched:
         patched.setattr(rounds, "record_site_bids", locked)
         sites.collect(BidRequest.objects.get().pk)
@@ -109,8 +117,8 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
     assert rounds.list_previously_late_sites(BidRequest.objects.latest("pk")) == [there.other.did]
 
 
-def test_round_of_a_cancelled_deployment_asks_no_site(here: House, there: Provider) -> None:
-    submitted(here)
+def test_round_of_a_cancelled_deployment_asks_no_site(here: LocalSite, there: FakeProvider) -> None:
+    submit_deployment(here)
     Deployment.objects.update(desired="stop")
     sites.collect(BidRequest.objects.get().pk)
     assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
@@ -118,14 +126,17 @@ def test_round_of_a_cancelled_deployment_asks_no_site(here: House, there: Provid
 
 @pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_deployment_that_lost_a_race_for_capacity_asks_that_site_again_later(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
-    tree = {"allocations": {"one": world.allocation("service")}, "nodes": {"n": {"allocations": ["one"]}}}
-    deployment = world.submit(here.node, here.root, tree, queue=True)
+    tree = {
+        "allocations": {"one": world.make_allocation("service")},
+        "nodes": {"n": {"allocations": ["one"]}},
+    }
+    deployment = world.submit_ensemble(here.node, here.root, tree, queue=True)
     deployment_advance(deployment.pk)
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
     request = BidRequest.objects.latest("pk")
     assert (request.asked, again(deployment).queued_at is None) == ([], False)
     there.refuses.clear()
@@ -133,18 +144,18 @@ def test_deployment_that_lost_a_race_for_capacity_asks_that_site_again_later(
     BidRequest.objects.update(created_at=ago)
     Part.objects.update(refused_at=ago)
     deployment_advance(deployment.pk)
-    bids_in(deployment)
-    steps(deployment)
+    collect_bids(deployment)
+    step_parts(deployment)
     assert again(deployment).status == states.RUNNING
 
 
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
 def test_unmeasured_edge_constraint_is_not_satisfied(
-    here: House, there: Provider, asked: dict[str, int]
+    here: LocalSite, there: FakeProvider, asked: dict[str, int]
 ) -> None:
     """Whoever collected has died between the bids and the measuring."""
-    able(here)
-    deployment = submitted(here, **apart(here, there, asked))
+    offer_own_capacity(here)
+    deployment = submit_deployment(here, **make_two_site_ensemble(here, there, asked))
     request = BidRequest.objects.get()
     bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
     assert receive_site_bids(there.other.did, deployment.pk, 1, {"Bids": bids}, timezone.now()) == ""
@@ -153,10 +164,10 @@ def test_unmeasured_edge_constraint_is_not_satisfied(
     assert again(deployment).status == states.PREPARING
 
 
-def apart(here: House, there: Provider, asked: dict[str, int]) -> dict[str, Any]:
+def make_two_site_ensemble(here: LocalSite, there: FakeProvider, asked: dict[str, int]) -> dict[str, Any]:
     """Return an ensemble whose two nodes are on two sites, with an edge between them."""
     return {
-        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
         "nodes": {
             "n": {"allocations": ["one"], "peer": here.node.peer_id},
             "m": {"allocations": ["two"], "peer": there.peer_id},
@@ -165,9 +176,11 @@ def apart(here: House, there: Provider, asked: dict[str, int]) -> dict[str, Any]
     }
 
 
-def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(here: House, there: Provider) -> None:
-    able(here)
-    submitted(here, **apart(here, there, {"rtt": 50}))
+def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    offer_own_capacity(here)
+    submit_deployment(here, **make_two_site_ensemble(here, there, {"rtt": 50}))
     request = BidRequest.objects.get()
     bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
     rounds.record_site_bids(request, Peer.objects.get(), {"Bids": bids})
@@ -179,19 +192,19 @@ def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(here: House
 
 @pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    able(here)
+    offer_own_capacity(here)
     there.states = {"two": "running"}
-    deployment = submitted(here, **apart(here, there, {"rtt": 50}))
-    bids_in(deployment)
-    steps(deployment)
+    deployment = submit_deployment(here, **make_two_site_ensemble(here, there, {"rtt": 50}))
+    collect_bids(deployment)
+    step_parts(deployment)
     world.started(Allocation.objects.get(name="one"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     # As if its machine had been lost.
     write_off_allocations(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
     deployment_advance(deployment.pk)
-    bids_in(deployment)
+    collect_bids(deployment)
     assert [link["error"] for link in BidRequest.objects.latest("pk").links] == [""]
     assert deployment.allocations.get(name="one", round=2).execution_id
 
@@ -199,7 +212,7 @@ def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
 def test_with_many_sites_only_links_between_the_cheapest_are_measured(asked: dict[str, int]) -> None:
     tree = {
-        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
         "nodes": {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}},
         "edges": [{"S": "n", "T": "m"} | asked],
     }
@@ -214,16 +227,16 @@ def test_with_many_sites_only_links_between_the_cheapest_are_measured(asked: dic
 
 
 def test_locally_refused_commit_is_retried_with_backoff_until_the_deadline(
-    here: House, monkeypatch: pytest.MonkeyPatch
+    here: LocalSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    able(here)
+    offer_own_capacity(here)
 
     def refuse(*_: Any, **__: Any) -> None:
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
     with monkeypatch.context() as patched:
         patched.setattr("deployments.engine.bidding.commit_placement", refuse)
-        deployment = submitted(here)
+        deployment = submit_deployment(here)
         for number in range(2):
             assert again(deployment).status == states.PREPARING
             assert deployment.attempt == NUMBERS.rounds_unpaused + number

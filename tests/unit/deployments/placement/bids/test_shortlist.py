@@ -37,10 +37,12 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
 
 
 def placed(nodes: list[Node], *, cores: float = 1, **more: str) -> Deployment:
-    tree = world.ensemble({"one": world.allocation("service")})
+    tree = world.make_ensemble({"one": world.make_allocation("service")})
     tree["allocations"]["one"]["resources"]["cpu"]["cores"] = cores
     tree["nodes"]["here"] |= more
-    deployment = world.submit(nodes[0], world.make_owner(f"person{Deployment.objects.count()}"), tree)
+    deployment = world.submit_ensemble(
+        nodes[0], world.make_owner(f"person{Deployment.objects.count()}"), tree
+    )
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -52,9 +54,9 @@ def test_two_nodes_bid_and_the_work_spreads_over_the_idle_ones(nodes: list[Node]
 
 
 def submit_tasks(nodes: list[Node], count: int, cores: float = 0.5, series: str = "") -> list[str]:
-    owner, tree = world.make_owner(), world.ensemble({"one": world.allocation()})
+    owner, tree = world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
     tree["allocations"]["one"]["resources"]["cpu"]["cores"] = cores
-    return [world.submit(nodes[0], owner, tree, series=series).pk for _ in range(count)]
+    return [world.submit_ensemble(nodes[0], owner, tree, series=series).pk for _ in range(count)]
 
 
 def test_a_batch_spreads_over_the_idle_nodes_and_reads_them_together(nodes: list[Node]) -> None:
@@ -137,7 +139,7 @@ def test_unplaced_deployment_has_a_refusal_from_every_node(nodes: list[Node]) ->
 
 
 def test_all_nodes_are_asked_when_the_other_ensemble_nodes_are_already_placed(nodes):
-    tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
+    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
     tree["nodes"] = {name: {"allocations": [name]} for name in ("one", "two")}
     ensemble = parse_ensemble(json.dumps(tree)).ensemble
     assert compute_bid_limit(RequestedEnsemble.from_ensemble(ensemble, ["two"]), nodes) is None

@@ -22,8 +22,16 @@ from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import CHANGING, Provider, again, bids_in, reports, steps, take_work
-from tests.unit.node.doorway import House
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    FakeProvider,
+    again,
+    collect_bids,
+    deliver_report,
+    offer_capacity,
+    step_parts,
+)
+from tests.unit.node.doorway import LocalSite
 from workers.remote.bids import request_bids_from_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -35,17 +43,17 @@ def release() -> str:
 
 
 @pytest.fixture(autouse=True)
-def priced(there: Provider) -> None:
+def priced(there: FakeProvider) -> None:
     there.price = "0.30"
 
 
 def tree(cores: float = 0.5, **node: Any) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
-    allocations = {"one": world.allocation("service", resources=resources)}
+    allocations = {"one": world.make_allocation("service", resources=resources)}
     return {"allocations": allocations, "nodes": {"n": {"allocations": ["one"], **node}}}
 
 
-def ask(here: House, path: str, source: str = "web", **payload: Any) -> dict[str, Any]:
+def ask(here: LocalSite, path: str, source: str = "web", **payload: Any) -> dict[str, Any]:
     return invoke(
         identity=here.root, path=f"/dms/node/deployment/{path}", payload=payload, source=source
     ).wire()
@@ -56,13 +64,13 @@ def placed(key: str) -> Deployment:
     deployment = Deployment.objects.get(pk=key)
     deployment_advance(key)
     if BidRequest.objects.filter(deployment=deployment, closed_at=None).exists():
-        bids_in(deployment)
-    steps(deployment)
+        collect_bids(deployment)
+    step_parts(deployment)
     return again(deployment)
 
 
-def running_here(here: House, source: str = "web", **node: Any) -> Deployment:
-    take_work(here)
+def running_here(here: LocalSite, source: str = "web", **node: Any) -> Deployment:
+    offer_capacity(here)
     deployment = placed(ask(here, "new", source, Ensemble=tree(**node))["EnsembleID"])
     world.started(deployment.allocations.get(node=here.node))
     deployment_advance(deployment.pk)
@@ -70,13 +78,13 @@ def running_here(here: House, source: str = "web", **node: Any) -> Deployment:
     return deployment
 
 
-def question(there: Provider) -> list[dict[str, Any]]:
+def question(there: FakeProvider) -> list[dict[str, Any]]:
     name = Peer.objects.get().name
     return [{"site": there.other.did, "name": name, "machines": [name], "price": "0.30 EUR an hour"}]
 
 
 def test_dashboard_asks_for_consent_once_when_only_another_owners_machine_fits(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
     assert ask(here, "plan", Ensemble=tree())["consent"] == question(there)
     with pytest.raises(Refusal, match="can read its files and secrets") as refused:
@@ -88,20 +96,20 @@ def test_dashboard_asks_for_consent_once_when_only_another_owners_machine_fits(
     assert placed(ask(here, "new", Ensemble=tree())["EnsembleID"]).status == states.RUNNING
 
 
-def test_api_client_that_sets_no_machine_scope_needs_no_consent(here: House, there: Provider) -> None:
+def test_api_client_that_sets_no_machine_scope_needs_no_consent(here: LocalSite, there: FakeProvider) -> None:
     deployment = placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     assert deployment.allocations.get().node.site == there.other.did
 
 
-def test_unaccepted_site_does_not_win_despite_a_lower_price(here: House, there: Provider) -> None:
+def test_unaccepted_site_does_not_win_despite_a_lower_price(here: LocalSite, there: FakeProvider) -> None:
     there.price = "0"
     type(here.node).objects.update(price={"amount": "9", "currency": "EUR"})
     assert running_here(here).allocations.get().node == here.node
     assert "commit" not in there.told
 
 
-def test_queued_work_waits_until_its_owner_accepts_the_site(here: House, there: Provider) -> None:
-    deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+def test_queued_work_waits_until_its_owner_accepts_the_site(here: LocalSite, there: FakeProvider) -> None:
+    deployment = world.submit_ensemble(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     assert placed(deployment.pk).queued_at is not None
     assert "has not accepted that site" in again(deployment).reason
     assert list_sites_awaiting_consent(deployment) == list_unaccepted_bidders(here.root) == question(there)
@@ -111,8 +119,10 @@ def test_queued_work_waits_until_its_owner_accepts_the_site(here: House, there: 
     assert list_sites_awaiting_consent(again(deployment)) == list_unaccepted_bidders(here.root) == []
 
 
-def test_accepting_a_site_triggers_one_rebid_and_keeps_existing_bids(here: House, there: Provider) -> None:
-    deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+def test_accepting_a_site_triggers_one_rebid_and_keeps_existing_bids(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = world.submit_ensemble(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     first = placed(deployment.pk).bid_requests.get()
     bids = set(first.bids.all())
     assert bids and queue.list_due_for_rebid(first.created_at) == []
@@ -127,7 +137,7 @@ def test_accepting_a_site_triggers_one_rebid_and_keeps_existing_bids(here: House
     assert [placed(deployment.pk).attempt for _ in range(2)] == [first.round + 1] * 2
 
 
-def test_bid_is_not_committed_after_consent_is_withdrawn(here: House, there: Provider) -> None:
+def test_bid_is_not_committed_after_consent_is_withdrawn(here: LocalSite, there: FakeProvider) -> None:
     ask(here, "consent/accept", Site=there.other.did)
     key = ask(here, "new", Ensemble=tree())["EnsembleID"]
     deployment_advance(key)
@@ -142,7 +152,7 @@ def test_bid_is_not_committed_after_consent_is_withdrawn(here: House, there: Pro
 
 
 @pytest.mark.parametrize("whose", ["deployment", "person", "team"])
-def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whose: str) -> None:
+def test_own_machines_only_asks_no_other_site(here: LocalSite, there: FakeProvider, whose: str) -> None:
     Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
     ask(here, "consent/accept", Site=there.other.did)
     asked: dict[str, Any] = {"Ensemble": tree(), "Team": "lab/x"}
@@ -157,14 +167,16 @@ def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whos
     assert there.told == []
 
 
-def test_error_of_unresponsive_site_is_not_read_as_own_machines_only(here: House, there: Provider) -> None:
+def test_error_of_unresponsive_site_is_not_read_as_own_machines_only(
+    here: LocalSite, there: FakeProvider
+) -> None:
     deployment_advance(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     rounds.record_unanswered_site(BidRequest.objects.get(), there.other.did, OWN_ONLY_MESSAGE)
     checks = {one["check"] for one in rounds.list_round_reasons(BidRequest.objects.get())}
     assert checks & {"answer", "own_machines_only"} == {"answer"}
 
 
-def test_team_secret_restricts_work_to_own_machines(here: House) -> None:
+def test_team_secret_restricts_work_to_own_machines(here: LocalSite) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
     TeamMembership.objects.create(
         team=team, identity=here.root, role=Role.objects.create(name="any", capabilities=["/"])
@@ -172,13 +184,13 @@ def test_team_secret_restricts_work_to_own_machines(here: House) -> None:
     OwnMachinesRule.objects.create(team=team)
     ask(here, "secret/set", Name="key", Secret="value", Team="lab/x")
     execution = {"type": "docker", "image": "x:1", "environment": ["KEY=${secret:key}"]}
-    secret = world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
+    secret = world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
     using, plain = (world.parse_or_refuse(one)[0] for one in (secret, tree()))
     assert "lab/x" in resolve_allowed_sites(here.root, Machines.ANY, None, using).own_only
     assert not resolve_allowed_sites(here.root, Machines.ANY, None, plain).own_only
 
 
-def test_update_that_fits_only_on_another_site_needs_consent(here: House, there: Provider) -> None:
+def test_update_that_fits_only_on_another_site_needs_consent(here: LocalSite, there: FakeProvider) -> None:
     deployment = running_here(here)
     plan = ask(here, "update/plan", ID=deployment.pk, Ensemble=tree(8))
     assert (plan["Fits"], plan["Consent"]) == (False, question(there))
@@ -189,7 +201,7 @@ def test_update_that_fits_only_on_another_site_needs_consent(here: House, there:
     assert "commit" not in there.told
 
 
-def test_apply_stores_own_machines_without_a_new_version(here: House, there: Provider) -> None:
+def test_apply_stores_own_machines_without_a_new_version(here: LocalSite, there: FakeProvider) -> None:
     deployment = running_here(here)
     assert not ask(here, "update", "rest", EnsembleID=deployment.pk, Ensemble=tree(), Machines="own")[
         "Changed"
@@ -199,7 +211,7 @@ def test_apply_stores_own_machines_without_a_new_version(here: House, there: Pro
 
 
 @pytest.mark.parametrize("named", [True, False])
-def test_move_to_another_site_needs_consent(here: House, there: Provider, named: bool) -> None:
+def test_move_to_another_site_needs_consent(here: LocalSite, there: FakeProvider, named: bool) -> None:
     deployment = running_here(here)
     with pytest.raises(Refusal) as refused:
         ask(here, "move", ID=deployment.pk, To=there.peer_id if named else "")
@@ -207,21 +219,23 @@ def test_move_to_another_site_needs_consent(here: House, there: Provider, named:
     assert not deployment.updates.exists()
 
 
-def test_standby_is_not_placed_on_an_unaccepted_site(here: House, there: Provider) -> None:
+def test_standby_is_not_placed_on_an_unaccepted_site(here: LocalSite, there: FakeProvider) -> None:
     deployment = placed(running_here(here, redundancy=1).pk)
     assert deployment.bid_requests.exclude(standby="").exists()
     assert "commit" not in there.told
     assert list_sites_awaiting_consent(deployment) == question(there)
 
 
-def test_restart_on_a_site_is_refused_after_consent_is_withdrawn(here: House, there: Provider) -> None:
+def test_restart_on_a_site_is_refused_after_consent_is_withdrawn(
+    here: LocalSite, there: FakeProvider
+) -> None:
     ask(here, "consent/accept", Site=there.other.did)
     deployment = placed(ask(here, "new", Ensemble=tree())["EnsembleID"])
     ask(here, "shutdown", ID=deployment.pk)
     deployment_advance(deployment.pk)
     there.status = "Completed"
-    steps(deployment)
-    reports(there, deployment)
+    step_parts(deployment)
+    deliver_report(there, deployment)
     assert deployment_advance(deployment.pk) == states.COMPLETED
     ask(here, "consent/accept", Site=there.other.did, Accept=False)
     with pytest.raises(Refusal) as refused:

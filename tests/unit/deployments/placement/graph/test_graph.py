@@ -14,7 +14,7 @@ from node.actors.invocation import invoke
 from node.graph.rules import Edge, Graph, Vertex
 from node.models import Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.test_behaviors import Site, site
+from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 SITE = "did:key:z6MkFarAway"
@@ -49,11 +49,13 @@ def test_reverse_measurement_keeps_the_forward_bandwidth() -> None:
 
 
 @pytest.mark.django_db
-def test_graph_behavior_shows_where_each_ensemble_node_runs(site: Site) -> None:
-    tree = world.ensemble({"one": world.allocation("service"), "two": world.allocation("service")})
+def test_graph_behavior_shows_where_each_ensemble_node_runs(site: BehaviorSite) -> None:
+    tree = world.make_ensemble(
+        {"one": world.make_allocation("service"), "two": world.make_allocation("service")}
+    )
     tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
     tree["edges"] = [{"edges": ["a", "b"], "rtt": 50}]
-    pk = world.submit(site.node, site.alice, tree).pk
+    pk = world.submit_ensemble(site.node, site.alice, tree).pk
     BidRequest.objects.update(decided=True)
     deployment_advance(pk)
     Peer.objects.create(did=SITE, name="there", rtt_ms=12)

@@ -39,7 +39,7 @@ from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
@@ -77,7 +77,7 @@ def test_group_with_less_weighted_usage_goes_first() -> None:
     st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, 1)), max_size=30),
     st.lists(st.floats(0, 50), min_size=3, max_size=3),
 )
-@settings(max_examples=examples(100), deadline=None)
+@settings(max_examples=count_examples(100), deadline=None)
 def test_every_entry_appears_once_and_order_within_a_group_is_kept(queue: Any, used: list[float]) -> None:
     asked = [FairShareRequest(str(number), group, group, part) for number, (group, part) in enumerate(queue)]
     order = order_by_fair_share(
@@ -152,7 +152,7 @@ def node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
 
 
 def waits(node: Node, owner: Identity, **asked: Any) -> Deployment:
-    deployment = world.submit(node, owner, sized(2), queue=True, **asked)
+    deployment = world.submit_ensemble(node, owner, sized(2), queue=True, **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -160,7 +160,7 @@ def waits(node: Node, owner: Identity, **asked: Any) -> Deployment:
 
 def sized(cores: float) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.ensemble({"one": world.allocation("service", resources=resources)})
+    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)})
 
 
 def used(node: Node, owner: Identity, hours: int, team: Team | None = None, ago_h: int = 2) -> None:
@@ -203,7 +203,11 @@ def test_the_queue_follows_use_and_weights(node: Node) -> None:
 def test_not_yet_queued_deployment_is_ordered_by_arrival_time(node: Node) -> None:
     alice = world.make_owner("alice")
     waits(node, alice)
-    first, between, last = waits(node, alice), world.submit(node, alice, sized(2)), waits(node, alice)
+    first, between, last = (
+        waits(node, alice),
+        world.submit_ensemble(node, alice, sized(2)),
+        waits(node, alice),
+    )
     assert compute_queue_order(node.pk).keys == (first.pk, last.pk)
     assert compute_queue_order(node.pk, between).keys == (first.pk, between.pk, last.pk)
 
@@ -211,7 +215,7 @@ def test_not_yet_queued_deployment_is_ordered_by_arrival_time(node: Node) -> Non
 def test_identical_deployments_each_count_towards_the_current_share(node: Node) -> None:
     alice = world.make_owner("alice")
     for _ in range(2):
-        deployment_advance(world.submit(node, alice, sized(1)).pk)
+        deployment_advance(world.submit_ensemble(node, alice, sized(1)).pk)
     assert compute_current_shares(sum_site_capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
 
 

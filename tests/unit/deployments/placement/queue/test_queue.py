@@ -47,11 +47,11 @@ def owner() -> Identity:
 
 def sized(cores: float, **root: Any) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.ensemble({"one": world.allocation("service", resources=resources)}, **root)
+    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)}, **root)
 
 
 def deploy(node: Node, owner: Identity, cores: float, **asked: Any) -> Deployment:
-    deployment = world.submit(node, owner, sized(cores), **asked)
+    deployment = world.submit_ensemble(node, owner, sized(cores), **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -61,7 +61,7 @@ def end(node: Node, deployment: Deployment) -> None:
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        world.ended(row, "stopped", None)
+        world.report_ended(row, "stopped", None)
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -244,7 +244,7 @@ def test_deployment_waiting_for_a_missing_engine_reserves_no_capacity(node, owne
     first = deploy(node, owner, 2)
     tree = sized(1)
     tree["allocations"]["one"] |= {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
-    waits = world.submit(node, owner, tree, queue=True)
+    waits = world.submit_ensemble(node, owner, tree, queue=True)
     deployment_advance(waits.pk)
     behind = deploy(node, owner, 1.5, queue=True)
     node.executors["docker"]["available"] = False
@@ -252,7 +252,7 @@ def test_deployment_waiting_for_a_missing_engine_reserves_no_capacity(node, owne
     end(node, first)
     handle_freed_resources(node)
     assert (status(waits), status(behind)) == ("queued", states.PROVISIONING)
-    refused = world.submit(node, owner, tree, queue=True)
+    refused = world.submit_ensemble(node, owner, tree, queue=True)
     assert deployment_advance(refused.pk) == states.FAILED
     node.executors["docker"]["available"] = True
     node.save()
@@ -386,7 +386,7 @@ def test_deployment_queues_for_another_machine_that_could_hold_it(node: Node, ow
     never = deploy(node, owner, 17, queue=True)
     assert never.status == states.FAILED
     # It keeps nothing of the machine that can never hold it.
-    small = world.submit(node, owner, sized(2, exclude_peers=[large.peer_id]))
+    small = world.submit_ensemble(node, owner, sized(2, exclude_peers=[large.peer_id]))
     deployment_advance(small.pk)
     assert small.allocations.get().node == node
     end(large, held)

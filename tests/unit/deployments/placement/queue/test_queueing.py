@@ -21,7 +21,7 @@ from deployments.rules.demand import Demand, FreeCapacity, exceeds_total_capacit
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.ledger import UNKNOWN_HEADROOM, Headroom, build_ledger_view
 from node.machine.rules.resources import Resources, sum_resource_amounts
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 
 pytestmark = pytest.mark.slow
 
@@ -107,7 +107,7 @@ def simulate(
     return [started[number] for number in range(len(jobs))]
 
 
-@settings(max_examples=examples(200), deadline=None)
+@settings(max_examples=count_examples(200), deadline=None)
 @given(st.lists(st.one_of(BATCH, BATCH, SERVICE), min_size=2, max_size=9))
 def test_no_job_delays_the_predicted_start_of_the_queue_head(jobs) -> None:
     foreseen: dict[str, float] = {}
@@ -125,7 +125,7 @@ def test_no_job_delays_the_predicted_start_of_the_queue_head(jobs) -> None:
 STREAM = [Job(arrives, Resources(1, 1, 1), 20, None) for arrives in range(1, 16)]
 
 
-@settings(max_examples=examples(200), deadline=None)
+@settings(max_examples=count_examples(200), deadline=None)
 @given(st.integers(5, 8), st.lists(st.one_of(BATCH, SERVICE, SERVICE), min_size=2, max_size=9))
 @example(8, STREAM)
 def test_job_blocked_by_services_starts_within_an_hour_after_they_end(cores, others) -> None:
@@ -161,7 +161,7 @@ def test_small_jobs_overtake_a_large_one_without_delaying_it() -> None:
     assert starts[2:] == [2, 12, 22, 32, 70, 70]
 
 
-@settings(max_examples=examples(100), deadline=None)
+@settings(max_examples=count_examples(100), deadline=None)
 @given(st.lists(SIZES, max_size=6), st.lists(st.tuples(*[st.integers(1, 4)] * 3), max_size=2))
 def test_queue_never_starts_more_than_the_free_capacity(queue, used) -> None:
     held = [Resources(*item) for item in used]
@@ -243,7 +243,7 @@ PARTS = st.lists(
 )
 
 
-@settings(max_examples=examples(100), deadline=None)
+@settings(max_examples=count_examples(100), deadline=None)
 @given(st.lists(PARTS, max_size=4), st.sampled_from([0.0, HOUR]))
 def test_subtracting_the_surplus_leaves_the_capacity_kept_for_the_queue(many, waited) -> None:
     free = room([Resources(2, 2, 2)], replace(TOTAL, gpus=(CARD,)))

@@ -115,41 +115,41 @@ def alice(node: Node) -> Identity:
 
 def small(cores: float = 0.5) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.ensemble({"one": world.allocation(resources=resources)})
+    return world.make_ensemble({"one": world.make_allocation(resources=resources)})
 
 
 def test_submission_refusal_names_the_exceeded_limit_and_amounts(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 150, "deployments": 2})
-    world.submit(node, alice, small(1))
+    world.submit_ensemble(node, alice, small(1))
     with pytest.raises(Refusal) as refused:
-        world.submit(node, alice, small(1))
+        world.submit_ensemble(node, alice, small(1))
     assert (refused.value.code, refused.value.status) == ("quota_exceeded", 409)
     assert refused.value.detail == "quota of cores: 1 core used, 1 core wanted, 1.5 cores allowed"
-    world.submit(node, alice, small(0.5))
+    world.submit_ensemble(node, alice, small(0.5))
     with pytest.raises(Refusal) as both:
-        world.submit(node, alice, small())
+        world.submit_ensemble(node, alice, small())
     assert [reason.check for reason in both.value.reasons] == ["quota.deployments", "quota.cores"]
     bob = world.make_owner("bob")
-    world.submit(node, bob, small())
+    world.submit_ensemble(node, bob, small())
 
 
 def test_queued_deployments_count_for_the_quota_and_ended_ones_do_not(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 300})
-    world.submit(node, alice, small(1.5))
-    waits = world.submit(node, alice, small(1.5), queue=True)
+    world.submit_ensemble(node, alice, small(1.5))
+    waits = world.submit_ensemble(node, alice, small(1.5), queue=True)
     for row in Deployment.objects.order_by("created_at"):
         deployment_advance(row.pk)
     waits.refresh_from_db()
     assert waits.queued_at is not None
     with pytest.raises(Refusal):
-        world.submit(node, alice, small(0.1), queue=True)
+        world.submit_ensemble(node, alice, small(0.1), queue=True)
     Deployment.objects.filter(pk=waits.pk).update(desired="stop")
     assert deployment_advance(waits.pk) == states.COMPLETED
-    world.submit(node, alice, small(1.5))
+    world.submit_ensemble(node, alice, small(1.5))
 
 
 def test_lowered_limit_is_enforced_at_commit(node, alice) -> None:
-    deployment = world.submit(node, alice, small(1))
+    deployment = world.submit_ensemble(node, alice, small(1))
     set_quota(alice, {"cpu_centicores": 50})
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
@@ -166,7 +166,7 @@ def test_plan_reports_an_exceeded_quota(node, alice) -> None:
 
 
 def test_deployments_from_before_quotas_count_by_their_ensemble(node, alice) -> None:
-    world.submit(node, alice, small(1))
+    world.submit_ensemble(node, alice, small(1))
     Deployment.objects.update(demand={})
     assert sum_quota_usage([alice])[alice.pk].cpu_centicores == 100
 
@@ -179,13 +179,13 @@ def test_overlarge_running_time_limit_is_refused() -> None:
 
 def test_running_time_quota_becomes_the_default_max_runtime(node, alice) -> None:
     set_quota(alice, {"running_time_s": 60})
-    bounded = world.submit(node, alice, small())
+    bounded = world.submit_ensemble(node, alice, small())
     assert bounded.ensemble["V1"]["max_runtime"] == 60 * 10**9
     assert bounded.events.filter(kind="notice", text__contains="max_runtime: 1 min").exists()
-    shorter = world.submit(node, alice, small() | {"max_runtime": "10s"})
+    shorter = world.submit_ensemble(node, alice, small() | {"max_runtime": "10s"})
     assert shorter.ensemble["V1"]["max_runtime"] == 10 * 10**9
     with pytest.raises(Refusal) as refused:
-        world.submit(node, alice, small() | {"max_runtime": "2m"})
+        world.submit_ensemble(node, alice, small() | {"max_runtime": "2m"})
     assert refused.value.reasons[0].check == "quota.running_time"
     assert not plan_placement(owner=alice, node=node, ensemble=small() | {"max_runtime": "2m"}).placeable
 
@@ -199,7 +199,7 @@ def test_administrator_sets_quotas_and_users_see_their_own(node, alice) -> None:
     root = ensure_user_identity(create_user("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED
-    world.submit(node, alice, small(0.5))
+    world.submit_ensemble(node, alice, small(0.5))
     own = ask(node, alice, "get")
     limits = {name: value for name, value in own["Limits"].items() if value is not None}
     assert limits == {"deployments": 3, "cpu_centicores": 150}

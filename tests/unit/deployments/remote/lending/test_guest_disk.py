@@ -70,8 +70,8 @@ def test_hidden_volumes_are_counted_under_their_content_type(node: Node) -> None
 
 def test_image_used_by_another_account_is_transferred_to_it(node: Node) -> None:
     guest, owner = make_guest("lab"), world.make_owner()
-    task = world.allocation(executor="docker", execution={"type": "docker", "image": "shared:1"})
-    deployment_advance(world.submit(node, owner, world.ensemble({"main": task})).pk)
+    task = world.make_allocation(executor="docker", execution={"type": "docker", "image": "shared:1"})
+    deployment_advance(world.submit_ensemble(node, owner, world.make_ensemble({"main": task})).pk)
     for name in ("shared:1", "theirs:1"):
         Image.objects.create(node=node, owner=guest, image_id=name, names=[name], label=name, brought=True)
     assert describe_leftovers(guest).images == ["theirs:1"]

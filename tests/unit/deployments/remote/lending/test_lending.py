@@ -17,7 +17,7 @@ from deployments.rules import states
 from deployments.rules.reasons import can_waiting_help
 from node.models import Node
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
 from tests.unit.deployments.remote.conftest import node, other, site  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.django_db
@@ -32,7 +32,7 @@ def guest(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("site")
 
 
-def test_paused_site_refuses_bids_with_a_temporary_reason(guest: Orchestrator) -> None:
+def test_paused_site_refuses_bids_with_a_temporary_reason(guest: FakeOrchestrator) -> None:
     pause()
     guest.bid(1, "one")
     refused = Bid.objects.get()
@@ -43,14 +43,14 @@ def test_paused_site_refuses_bids_with_a_temporary_reason(guest: Orchestrator) -
     assert guest.row("one", 2).status == "running"
 
 
-def test_a_bid_from_before_the_pause_is_withdrawn(guest: Orchestrator) -> None:
+def test_a_bid_from_before_the_pause_is_withdrawn(guest: FakeOrchestrator) -> None:
     guest.bid(1, "one")
     pause()
     with pytest.raises(Refusal, match="paused lending"):
         guest.wish("hold", "one").send()
 
 
-def test_pause_keeps_running_work_and_refuses_restarts(guest: Orchestrator) -> None:
+def test_pause_keeps_running_work_and_refuses_restarts(guest: FakeOrchestrator) -> None:
     guest.run("one", "two")
     guest.stop("one")
     pause()
@@ -58,18 +58,20 @@ def test_pause_keeps_running_work_and_refuses_restarts(guest: Orchestrator) -> N
     assert "paused lending" in guest.row("one").detail
     assert (guest.row("two").status, guest.row("two").stopping) == ("running", False)
     guest.start("two")
-    world.ended(guest.row("two"), "stopped", None)
+    world.report_ended(guest.row("two"), "stopped", None)
     deployment_advance(guest.key)
     assert guest.row("two").status == "pending"
 
 
-def test_pause_does_not_affect_local_users(guest: Orchestrator) -> None:
+def test_pause_does_not_affect_local_users(guest: FakeOrchestrator) -> None:
     pause()
-    own = world.submit(guest.node, world.make_owner(), world.ensemble({"own": world.allocation()}))
+    own = world.submit_ensemble(
+        guest.node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    )
     assert deployment_advance(own.pk) == states.PROVISIONING
 
 
-def test_only_hours_used_by_other_sites_count_as_lent(guest: Orchestrator) -> None:
+def test_only_hours_used_by_other_sites_count_as_lent(guest: FakeOrchestrator) -> None:
     now, own = datetime(2026, 3, 10, 12, tzinfo=UTC), world.make_owner()
     held: list[tuple[Identity, int]] = [(guest.site, 0), (guest.site, 2), (guest.site, 3), (own, 0)]
     for number, (owner, ago) in enumerate(held):

@@ -23,8 +23,8 @@ from node.machine.rules.hardware import GpuUse
 from node.models import Node, Onboarding, Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import Orchestrator
-from tests.unit.node.machines import StillProbe, usage
+from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.unit.node.machines import FixedProbe, make_usage
 from workers.probes.gpu_nvidia import GpuProcess
 from workers.probes.gpu_use import GpuSnapshot
 from workers.runner.owner_watch import OwnerWatch
@@ -49,22 +49,22 @@ def take_back(node, **options):
 
 
 def confirm_stop(guest, name):
-    world.ended(guest.row(name), "stopped", None)
+    world.report_ended(guest.row(name), "stopped", None)
     deployment_advance(guest.key)
 
 
 def build_gpu_task(cards=1):
-    task = world.allocation()
+    task = world.make_allocation()
     task["resources"]["gpus"] = [{"vendor": "NVIDIA"}] * cards
-    return world.ensemble({"main": task})
+    return world.make_ensemble({"main": task})
 
 
 @pytest.fixture
 def gpu_guests(node, other, monkeypatch):
-    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(usage(gpus=tuple(map(GpuUse, CARDS)))))
+    monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(make_usage(gpus=tuple(map(GpuUse, CARDS)))))
     Onboarding.objects.update(gpus=[card.document() for card in CARDS])
     Node.objects.update(preferences={"interruptible": True})
-    guests = [Orchestrator(other, node, build_gpu_task(), key=letter * 64) for letter in "ab"]
+    guests = [FakeOrchestrator(other, node, build_gpu_task(), key=letter * 64) for letter in "ab"]
     for guest in guests:
         guest.run("main")
     return guests
@@ -77,7 +77,9 @@ def list_evicted(node, guests):
 
 def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
     site.run("two")
-    own = world.submit(node, world.make_owner(), world.ensemble({"own": world.allocation()}))
+    own = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    )
     deployment_advance(own.pk)
     world.started(own.allocations.get())
 
@@ -95,7 +97,9 @@ def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
 def test_guest_grace_caps_the_stop_timeout_that_the_engine_gets_for_guests(node, site):
     Node.objects.update(preferences={"guest_grace": 4})
     site.run("two")
-    own = world.submit(node, world.make_owner(), world.ensemble({"own": world.allocation()}))
+    own = world.submit_ensemble(
+        node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    )
     deployment_advance(own.pk)
 
     orders = [build_work_order(row, make_folders=False) for row in (site.row("two"), own.allocations.get())]
@@ -126,9 +130,9 @@ def test_pause_of_another_machine_evicts_no_guest_on_this_one(node, site):
 
 
 def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
-    workspace = world.allocation("service", executor="docker")
+    workspace = world.make_allocation("service", executor="docker")
     workspace["execution"] = {"type": "docker", "image": "lab", "keep_container": True}
-    guest = Orchestrator(other, node, world.ensemble({"lab": workspace}))
+    guest = FakeOrchestrator(other, node, world.make_ensemble({"lab": workspace}))
     guest.run("lab")
     Volume.objects.create(
         node=node, owner=other, name="home", used_bytes=GIB, last_allocation=guest.row("lab").pk
@@ -160,7 +164,9 @@ def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node
     confirm_stop(gpu_guests[0], "main")
     gpu_guests[0].bid(2, "main")
     assert [reason["check"] for reason in Bid.objects.latest("pk").reasons] == ["lending"]
-    without_gpu = Orchestrator(other, node, world.ensemble({"main": world.allocation()}), key="c" * 64)
+    without_gpu = FakeOrchestrator(
+        other, node, world.make_ensemble({"main": world.make_allocation()}), key="c" * 64
+    )
     without_gpu.run("main")
     assert without_gpu.job.status == "Running"
 
@@ -182,7 +188,7 @@ def test_only_real_gpu_use_by_other_programs_counts(pid, process, is_use):
 
 
 def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_guests):
-    own = world.submit(node, world.make_owner(), build_gpu_task())
+    own = world.submit_ensemble(node, world.make_owner(), build_gpu_task())
     assert deployment_advance(own.pk) == "Preparing"
     assert list_evicted(node, gpu_guests) == [False, True]
     confirm_stop(gpu_guests[1], "main")
@@ -192,7 +198,10 @@ def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_gue
 @pytest.mark.parametrize(("cards", "preferences"), [(3, {"interruptible": True}), (1, {})])
 def test_own_work_evicts_no_guest_if_that_cannot_help_or_is_not_enabled(node, gpu_guests, cards, preferences):
     Node.objects.update(preferences=preferences)
-    assert deployment_advance(world.submit(node, world.make_owner(), build_gpu_task(cards)).pk) == "Failed"
+    assert (
+        deployment_advance(world.submit_ensemble(node, world.make_owner(), build_gpu_task(cards)).pk)
+        == "Failed"
+    )
     assert list_evicted(node, gpu_guests) == [False, False]
 
 

@@ -20,7 +20,7 @@ DOCKER = {"executor": "docker", "execution": {"type": "docker", "image": "db"}}
 
 
 def parsed(**members: Any) -> EnsembleParseResult:
-    return parse_ensemble_document(world.ensemble({"db": world.allocation("service") | members}))
+    return parse_ensemble_document(world.make_ensemble({"db": world.make_allocation("service") | members}))
 
 
 def test_backup_settings_are_stored_in_the_version_and_hidden_from_providers() -> None:

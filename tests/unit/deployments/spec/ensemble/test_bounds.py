@@ -14,7 +14,7 @@ from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.loader import load_yaml_tree
 from deployments.spec.ensemble.text.source import read_source_file
 from deployments.spec.ensemble.text.tree import Mapping, Tree, tree_to_json
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 
 pytestmark = pytest.mark.slow
 
@@ -270,7 +270,7 @@ YAML_LIKE = st.text(alphabet="ab:{}[]&*!<>-|,#'\"\n ?~$%@1.0", max_size=120)
 
 
 @given(YAML_LIKE)
-@settings(max_examples=examples(200))
+@settings(max_examples=count_examples(200))
 def test_arbitrary_yaml_like_text_never_raises(text):
     parse_ensemble(text)
 
@@ -294,14 +294,14 @@ MEMBERS += ("metadata", "contracts", "resources", "volumes", "version", "escalat
 
 
 @given(st.dictionaries(st.sampled_from(MEMBERS), PLAIN, max_size=6))
-@settings(max_examples=examples(200))
+@settings(max_examples=count_examples(200))
 def test_arbitrary_document_never_raises(document):
     parsed = parse_ensemble_document(document)
     assert (parsed.ensemble is None) == bool(parsed.errors)
 
 
 @given(st.sampled_from(sorted(Numbers.__dataclass_fields__)), PLAIN, st.integers(0, 30))
-@settings(max_examples=examples(200))
+@settings(max_examples=count_examples(200))
 def test_wrong_value_in_any_field_never_raises(_, value, position):
     """Put any value in the place of any member of a valid ensemble."""
     document = tree_to_json(tree(GOOD))

@@ -111,7 +111,7 @@ def members(schema: dict[str, Any], path: str = "") -> Iterator[str]:
 
 
 def given(**changes: Any) -> str:
-    tree = world.ensemble({"a": world.allocation("service", **changes.pop("allocation", {}))})
+    tree = world.make_ensemble({"a": world.make_allocation("service", **changes.pop("allocation", {}))})
     tree["nodes"]["here"] |= changes.pop("node", {})
     return json.dumps(tree | changes)
 

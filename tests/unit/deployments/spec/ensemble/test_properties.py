@@ -16,7 +16,7 @@ from deployments.spec.ensemble import (
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.graph import compute_graph_levels
 from deployments.spec.ensemble.model import READY_WHEN
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 
 NAMES = st.from_regex(r"[a-z]([a-z0-9-]{0,6}[a-z0-9])?", fullmatch=True)
 WORDS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), max_size=8)
@@ -88,7 +88,7 @@ def documents(draw):
 
 
 @given(documents())
-@settings(max_examples=examples(100))
+@settings(max_examples=count_examples(100))
 def test_ensemble_survives_a_document_round_trip(document):
     parsed = parse_ensemble_document(document)
     assert parsed.errors == ()
@@ -102,7 +102,7 @@ def test_ensemble_survives_a_document_round_trip(document):
 
 
 @given(documents())
-@settings(max_examples=examples(50))
+@settings(max_examples=count_examples(50))
 def test_start_level_is_one_above_that_of_the_dependencies(document):
     ensemble = parse_ensemble_document(document).require_ensemble()
     found = compute_start_levels(ensemble)

@@ -461,6 +461,6 @@ def test_allocation_manifest_has_id_dns_name_and_ports():
 def test_container_accepts_variable_names_that_a_shell_would_reject(executor, name, valid):
     execution = {"type": executor, "cmd": ["true"], "environment": [f"{name}=1"]}
     execution |= {"image": "app"} if executor == "docker" else {}
-    tree = world.ensemble({"web": world.allocation(executor=executor, execution=execution)})
+    tree = world.make_ensemble({"web": world.make_allocation(executor=executor, execution=execution)})
     errors = parse_ensemble_document(tree).errors
     assert [error.path for error in errors] == ([] if valid else ["allocations.web.execution.environment[0]"])

@@ -35,7 +35,7 @@ services:
 
 
 def parsed(**members: Any) -> EnsembleParseResult:
-    return parse_ensemble_document(world.ensemble({"web": world.allocation("service", **members)}))
+    return parse_ensemble_document(world.make_ensemble({"web": world.make_allocation("service", **members)}))
 
 
 def test_update_and_rollback_settings_survive_serialization() -> None:

@@ -22,7 +22,7 @@ from deployments.spec.template.site_index import INDEX_FILE
 from deployments.storage.secret.services import load_secret_values
 from dmsweb.accounts.services import create_user
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
-from tests.support.git_server import serving
+from tests.support.git_server import serve_repositories
 from tests.unit.deployments.world import make_node
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
@@ -41,7 +41,7 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..
     monkeypatch.setattr("node.outside.OUTSIDE.probe", None)
     monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     monkeypatch.setattr(WORKER_INTERFACES, "repository", fetch_git_commit)
-    with serving(tmp_path) as url:
+    with serve_repositories(tmp_path) as url:
 
         def again(files: dict[str, str], place: str = "") -> TemplateRepository:
             commit(tmp_path / "apps", files)

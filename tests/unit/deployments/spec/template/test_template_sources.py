@@ -16,7 +16,7 @@ from deployments.spec.template.services import (
     iter_template_sources,
     remove_template_source,
 )
-from tests.support.git_server import git, serving
+from tests.support.git_server import run_git, serve_repositories
 from tests.unit.deployments.world import make_node
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
@@ -28,8 +28,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 def write(folder: Path, name: str, text: str, **fields: object) -> None:
     (folder / f"{name}.yaml").write_text(text)
     (folder / f"{name}.form.json").write_text(json.dumps({"name": name.title(), "fields": fields}))
-    git(folder, "add", ".")
-    git(folder, "commit", "-qm", f"Change {name}")
+    run_git(folder, "add", ".")
+    run_git(folder, "commit", "-qm", f"Change {name}")
 
 
 @pytest.fixture
@@ -41,10 +41,10 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tupl
     monkeypatch.setattr(WORKER_INTERFACES, "repository", fetch_git_commit)
     folder = tmp_path / "served" / "lab.git"
     folder.mkdir(parents=True)
-    git(folder, "init", "-q", "-b", "main")
+    run_git(folder, "init", "-q", "-b", "main")
     write(folder, "flow", "a: {{ a }}\n", a={"default": "1"})
     write(folder, "wrong", "a: {{ b }}\n", a={})
-    with serving(folder.parent) as url:
+    with serve_repositories(folder.parent) as url:
         yield folder, f"{url}/lab.git/.git"
 
 
@@ -58,7 +58,7 @@ def test_a_repository_gives_templates_until_it_is_removed(
     write(folder, "wrong", "a: {{ a }}\n", a={})
     assert add_template_source(own, address).templates == ("flow", "wrong")
     (listed,) = iter_template_sources(own)
-    assert listed.commit == git(folder, "rev-parse", "HEAD")
+    assert listed.commit == run_git(folder, "rev-parse", "HEAD")
     remove_template_source(own, listed.name)
     assert "flow" not in load_templates(own)
     assert not list(own.iterdir())
@@ -67,8 +67,8 @@ def test_a_repository_gives_templates_until_it_is_removed(
 def test_a_repository_without_templates_changes_nothing(repository: tuple[Path, str], tmp_path: Path) -> None:
     (folder, address), own = repository, tmp_path / "templates"
     before = add_template_source(own, address)
-    git(folder, "rm", "-q", "flow.yaml")
-    git(folder, "commit", "-qm", "Remove it")
+    run_git(folder, "rm", "-q", "flow.yaml")
+    run_git(folder, "commit", "-qm", "Remove it")
     with pytest.raises(Refusal, match="has no templates") as refused:
         add_template_source(own, address)
     assert len(refused.value.reasons) == 2

@@ -9,7 +9,7 @@ from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.spec.ensemble.secrets import decode_build_secrets, inject_secrets, list_workload_secrets
 from deployments.spec.translate import translate_compose
 from deployments.storage.image.rules import derive_image_name
-from tests.unit.deployments.spec.translate.test_translate import Sources, spec
+from tests.unit.deployments.spec.translate.test_translate import FakeSources, get_allocation_spec
 
 TEXT = """
 services:
@@ -27,15 +27,15 @@ secrets:
 """
 
 
-class WithSecret(Sources):
-    kinds: ClassVar = Sources.kinds | {"./npmrc": "file"}
+class WithSecret(FakeSources):
+    kinds: ClassVar = FakeSources.kinds | {"./npmrc": "file"}
 
 
 def test_the_node_gets_each_secret_by_its_id() -> None:
     done = translate_compose(
         TEXT, environ={"TOKEN": "a ${b}"}, files={"./npmrc": "line\n"}.get, beside=WithSecret()
     )
-    workload = spec(done, "web").workload
+    workload = get_allocation_spec(done, "web").workload
     assert list_workload_secrets(workload) == {"pip"}
     on_node = inject_secrets(workload, {"pip": b"\xff"})
     assert decode_build_secrets(on_node) == {"npmrc": b"line\n", "key": b"a ${b}", "stored": b"\xff"}
@@ -51,7 +51,9 @@ def test_the_node_gets_each_secret_by_its_id() -> None:
 
 
 def test_a_secret_that_the_file_lacks_is_refused() -> None:
-    done = translate_compose("services: {web: {build: {context: ./app, secrets: [none]}}}", beside=Sources())
+    done = translate_compose(
+        "services: {web: {build: {context: ./app, secrets: [none]}}}", beside=FakeSources()
+    )
     assert [error.message for error in done.errors] == ["there is no 'none' in `secrets`"]
 
 

@@ -19,7 +19,7 @@ from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
 from dmsweb.client.files.compose import translate_compose_files
-from tests.support.examples import examples
+from tests.support.examples import count_examples
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.slow
@@ -46,7 +46,7 @@ def service(body: str, **options: Any) -> Translation:
     )
 
 
-def spec(done: Translation, name: str = "web") -> Any:
+def get_allocation_spec(done: Translation, name: str = "web") -> Any:
     assert done.ensemble is not None
     return done.ensemble.allocations[name]
 
@@ -90,8 +90,11 @@ services:
 """
     )
     assert nodes(done) == {"node1": ("web", "db"), "far": ("talker", "cache")}
-    assert spec(done).depends_on == ("db",)
-    assert (spec(done, "db").volumes[0].src, spec(done, "db").volumes[0].read_only) == ("shop_data", True)
+    assert get_allocation_spec(done).depends_on == ("db",)
+    assert (
+        get_allocation_spec(done, "db").volumes[0].src,
+        get_allocation_spec(done, "db").volumes[0].read_only,
+    ) == ("shop_data", True)
     assert not done.not_carried
 
 
@@ -133,7 +136,7 @@ environment:
         environ={"B": "two"},
         files={"web.env": "FROM_FILE=theirs\nexport D='four # no'  \n"}.get,
     )
-    params = spec(done).workload.document()
+    params = get_allocation_spec(done).workload.document()
     assert params["cmd"] == ["serve", "--name", "two words", "$HOME"]
     assert params["entrypoint"] == ["/bin/sh", "-c"]
     assert (params["working_directory"], params["user"]) == ("/srv", "1000")
@@ -152,7 +155,7 @@ environment:
 
 def test_escaped_shell_variables_are_not_interpolated() -> None:
     done = service('command: ["sh", "-c", "echo $${HOME:-x}"]')
-    assert spec(done).workload.document()["cmd"][2] == "echo ${HOME:-x}"
+    assert get_allocation_spec(done).workload.document()["cmd"][2] == "echo ${HOME:-x}"
 
 
 def test_port_forms_are_translated_or_reported() -> None:
@@ -193,20 +196,23 @@ def test_volume_forms_are_translated_or_reported() -> None:
   - /var/run/docker.sock:/var/run/docker.sock
 """
     )
-    found = {volume.mount_destination: (volume.src, volume.read_only) for volume in spec(done).volumes}
+    found = {
+        volume.mount_destination: (volume.src, volume.read_only)
+        for volume in get_allocation_spec(done).volumes
+    }
     assert found == {
         "/data": ("shop_data", False),
         "/host": ("/srv/host", True),
         "/named": ("shop_named", True),
         "/var/run/docker.sock": ("/var/run/docker.sock", False),
     }
-    assert spec(done).workload.document()["unnamed_volumes"] == ["/anonymous"]
+    assert get_allocation_spec(done).workload.document()["unnamed_volumes"] == ["/anonymous"]
     assert len(lost(done)) == 5
 
 
 def test_anonymous_volume_becomes_an_unnamed_volume_where_possible() -> None:
     done = service("volumes: [/a/, /a, {type: volume, target: /b}, /dev/shm, /]")
-    assert spec(done).workload.document()["unnamed_volumes"] == ["/a", "/b"]
+    assert get_allocation_spec(done).workload.document()["unnamed_volumes"] == ["/a", "/b"]
     assert list(lost(done)) == [f"services.web.volumes[{row}]" for row in (1, 3, 4)]
 
 
@@ -228,7 +234,7 @@ def test_health_checks_keep_their_timings() -> None:
   start_period: 40s
 """
     )
-    check = spec(done).healthcheck
+    check = get_allocation_spec(done).healthcheck
     assert check.exec == ("sh", "-c", "curl -f localhost || exit 1")
     assert check.on_unhealthy == "keep"  # in compose a failing check ends nothing
     second = 10**9
@@ -239,11 +245,13 @@ def test_health_checks_keep_their_timings() -> None:
         40 * second,
     )
     assert not done.not_carried
-    assert spec(service('healthcheck: {test: ["NONE"]}')).healthcheck.type == "none"
-    assert spec(service("healthcheck: {disable: true, interval: 3s}")).healthcheck.type == "none"
-    assert spec(service("healthcheck: {disable: false}")).healthcheck is None
-    assert spec(service("healthcheck: {interval: 3s}")).healthcheck.type == "image"
-    assert spec(service("healthcheck: {test: x}")).healthcheck.timeout_ns == 30 * second
+    assert get_allocation_spec(service('healthcheck: {test: ["NONE"]}')).healthcheck.type == "none"
+    assert (
+        get_allocation_spec(service("healthcheck: {disable: true, interval: 3s}")).healthcheck.type == "none"
+    )
+    assert get_allocation_spec(service("healthcheck: {disable: false}")).healthcheck is None
+    assert get_allocation_spec(service("healthcheck: {interval: 3s}")).healthcheck.type == "image"
+    assert get_allocation_spec(service("healthcheck: {test: x}")).healthcheck.timeout_ns == 30 * second
 
 
 @pytest.mark.parametrize(
@@ -258,7 +266,7 @@ def test_health_checks_keep_their_timings() -> None:
     ],
 )
 def test_restart_policy_maps_to_failure_recovery(text: str, recovery: str, most: int | None) -> None:
-    found = spec(service(f"restart: {text}"))
+    found = get_allocation_spec(service(f"restart: {text}"))
     assert found.failure_recovery == recovery
     assert (found.restart and found.restart.max) == most
 
@@ -268,11 +276,11 @@ def test_restart_policy_maps_to_failure_recovery(text: str, recovery: str, most:
     [("always", "always"), ("never", "never"), ("if_not_present", "missing"), ("every_12h", "always")],
 )
 def test_pull_policy_is_translated(compose: str, ours: str) -> None:
-    assert spec(service(f"pull_policy: {compose}")).workload.document()["pull_policy"] == ours
+    assert get_allocation_spec(service(f"pull_policy: {compose}")).workload.document()["pull_policy"] == ours
 
 
 def test_deploy_restart_policy_and_resources_are_translated() -> None:
-    found = spec(
+    found = get_allocation_spec(
         service(
             """deploy:
   restart_policy: {condition: on-failure, max_attempts: 2, delay: 3s, window: 1m}
@@ -304,9 +312,15 @@ services:
   migrate: {image: b, restart: "on-failure:3"}
 """
     )
-    assert (spec(done, "migrate").type, spec(done, "migrate").retry) == ("task", 3)
-    assert spec(done, "migrate").ready_when == "completed"
-    assert (spec(done, "app").type, spec(done, "app").depends_on) == ("service", ("migrate",))
+    assert (get_allocation_spec(done, "migrate").type, get_allocation_spec(done, "migrate").retry) == (
+        "task",
+        3,
+    )
+    assert get_allocation_spec(done, "migrate").ready_when == "completed"
+    assert (get_allocation_spec(done, "app").type, get_allocation_spec(done, "app").depends_on) == (
+        "service",
+        ("migrate",),
+    )
     assert not done.not_carried
 
 
@@ -318,7 +332,7 @@ services:
   api: {image: b, deploy: {replicas: 2}, ports: ["20002:80"]}
 """
     )
-    assert spec(done).depends_on == ("api-1", "api-2")
+    assert get_allocation_spec(done).depends_on == ("api-1", "api-2")
     assert [aliases(done, name) for name in ("api-1", "api-2")] == [["api"], ["api"]]
 
 
@@ -329,7 +343,7 @@ def test_invalid_service_names_are_corrected_and_reported() -> None:
 
 
 def aliases(done: Translation, name: str) -> list[str]:
-    return list(spec(done, name).workload.document().get("network_aliases", ()))
+    return list(get_allocation_spec(done, name).workload.document().get("network_aliases", ()))
 
 
 def test_a_service_is_found_by_every_name_that_the_file_gives_it() -> None:
@@ -343,9 +357,9 @@ services:
     )
     assert aliases(done, "db") == ["shop_db_1", "main-db", "other"]
     # Another service may call another database by the same name.
-    assert spec(done, "web").workload.document()["links"] == ["db:mysql"]
+    assert get_allocation_spec(done, "web").workload.document()["links"] == ["db:mysql"]
     assert aliases(done, "events-db") == ["events_db"]
-    assert set(spec(done, "web").depends_on) == {"db", "events-db"}
+    assert set(get_allocation_spec(done, "web").depends_on) == {"db", "events-db"}
 
 
 def test_container_options_are_carried_over_with_compose_defaults() -> None:
@@ -361,7 +375,7 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
 """
     )
     assert not done.not_carried
-    params = spec(done).workload.document()
+    params = get_allocation_spec(done).workload.document()
     assert {
         name: params[name] for name in params if name not in ("image", "restart_policy", "network_aliases")
     } == {
@@ -381,14 +395,16 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
 
 def test_selinux_labels_are_dropped_and_reported() -> None:
     done = service('security_opt: ["label=disable", "no-new-privileges:true"]')
-    assert spec(done).workload.document()["security_opt"] == ["no-new-privileges:true"]
+    assert get_allocation_spec(done).workload.document()["security_opt"] == ["no-new-privileges:true"]
     assert [problem.message for problem in done.not_carried] == ["SELinux labels: those of the node apply"]
 
 
 def test_no_workload_gets_real_time_priority() -> None:
     done = service("ulimits: {rtprio: 99, nofile: 1024}")
     assert [problem.path for problem in done.not_carried] == ["services.web.ulimits.rtprio"]
-    assert spec(done).workload.document()["ulimits"] == {"nofile": {"soft": 1024, "hard": 1024}}
+    assert get_allocation_spec(done).workload.document()["ulimits"] == {
+        "nofile": {"soft": 1024, "hard": 1024}
+    }
 
 
 def test_files_configs_and_secrets_are_embedded_in_the_ensemble() -> None:
@@ -407,7 +423,10 @@ secrets: {key: {file: key}}
         files=lambda name: beside.get(name.removeprefix("./")),
         folders=lambda name: ["index.html", "sub/x.css"] if name == "./pages" else [],
     )
-    files = {file["path"]: file["content"] for file in spec(done, "web").workload.document()["files"]}
+    files = {
+        file["path"]: file["content"]
+        for file in get_allocation_spec(done, "web").workload.document()["files"]
+    }
     assert files == {
         "/run/secrets/key": "k",
         "/etc/motd": "hi",
@@ -415,10 +434,10 @@ secrets: {key: {file: key}}
         "/www/index.html": "hello",
         "/www/sub/x.css": "",
     }
-    assert [volume.mount_destination for volume in spec(done, "web").volumes] == ["/data"]
+    assert [volume.mount_destination for volume in get_allocation_spec(done, "web").volumes] == ["/data"]
 
 
-class Packs:
+class FakePacks:
     """Beside the compose file lie a program, a binary file, and two folders."""
 
     kinds: ClassVar = {"./run": "file", "./bin": "file", "./site": "folder", "./config": "folder"}
@@ -441,9 +460,9 @@ class Packs:
 
 def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
-    done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=Packs())
-    packed = Packs().pack_path
-    assert spec(done).workload.document()["files"] == [
+    done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=FakePacks())
+    packed = FakePacks().pack_path
+    assert get_allocation_spec(done).workload.document()["files"] == [
         {"path": "/run.sh", "bundle": packed("./run"), "read_only": False},
         {"path": "/a/bin", "bundle": packed("./bin"), "read_only": False},
         {"path": "/b/bin", "bundle": packed("./bin")},
@@ -451,7 +470,7 @@ def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
         {"path": "/config", "bundle": packed("./config")},
     ]
     # A folder that the service may change is a volume, which begins with the files.
-    assert [volume.mount_destination for volume in spec(done).volumes] == ["/config"]
+    assert [volume.mount_destination for volume in get_allocation_spec(done).volumes] == ["/config"]
     *copies, note = done.not_carried
     assert ["own copy" in one.message for one in copies] == [True, True]
     assert "begins with its files" in note.message
@@ -462,7 +481,7 @@ def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
     )
 
 
-class Sources(Packs):
+class FakeSources(FakePacks):
     """A folder with a Dockerfile, and another one beside it."""
 
     def pack_build_context(self, name: str, dockerfile: str) -> str:
@@ -481,13 +500,13 @@ services:
   other: {build: {context: ./app, dockerfile: ../Other}}
 """
     done = translate_compose(
-        text, environ={"HOME": "/me"}, files={"./app/../Other": "FROM x"}.get, beside=Sources()
+        text, environ={"HOME": "/me"}, files={"./app/../Other": "FROM x"}.get, beside=FakeSources()
     )
-    digest = Packs().pack_path("./app")
+    digest = FakePacks().pack_path("./app")
     build = {"context": digest, "args": {"A": "1", "HOME": "/me"}, "target": "live", "network": "host"}
-    assert spec(done, "web").workload.document()["build"] == build
-    assert spec(done, "worker").workload.document()["build"] == build
-    other = spec(done, "other").workload.document()
+    assert get_allocation_spec(done, "web").workload.document()["build"] == build
+    assert get_allocation_spec(done, "worker").workload.document()["build"] == build
+    other = get_allocation_spec(done, "other").workload.document()
     assert (other["image"], other["build"]) == ("other", {"context": digest, "dockerfile_inline": "FROM x"})
     allow, ssh, cache = done.not_carried
     assert cache.path == "services.web.build.cache_from"
@@ -500,7 +519,7 @@ services:
         0
     ].allowances
     (fault,) = translate_compose(
-        "services: {web: {build: ./none, pull_policy: build}}", beside=Sources()
+        "services: {web: {build: ./none, pull_policy: build}}", beside=FakeSources()
     ).errors
     assert "there is no folder ./none" in fault.message
 
@@ -519,7 +538,7 @@ def test_without_its_dockerfile_a_service_runs_the_image(
     file = tmp_path / "compose.yaml"
     file.write_text(f"name: shop\nservices: {{web: {{{members}}}}}")
     done = translate_compose_files([str(file)], tmp_path)
-    params = spec(done, "web").workload.document()
+    params = get_allocation_spec(done, "web").workload.document()
     assert (params["image"], params.get("pull_policy") or None, params.get("build")) == (image, policy, None)
     (note,) = done.not_carried
     assert f"the image {image} must be there, because there is {lacking}" in note.message
@@ -557,18 +576,18 @@ def test_further_files_are_merged_over_the_first() -> None:
         "services: {web: {image: a, environment: {A: 1}, ports: ['20001:80']}, db: {image: b}}",
         more=[("more.yml", "services: {web: {image: c, environment: [B=2], command: serve}}")],
     )
-    params = spec(done, "web").workload.document()
+    params = get_allocation_spec(done, "web").workload.document()
     assert (params["image"], params["cmd"], params["environment"]) == ("c", ["serve"], ["A=1", "B=2"])
     assert set(done.ensemble.allocations) == {"web", "db"}  # type: ignore[union-attr]
 
 
 def test_service_without_limits_may_use_all_offered_resources() -> None:
-    free = spec(service("")).resources
+    free = get_allocation_spec(service("")).resources
     assert {part: details["limit"] for part, details in free.details.items()} == dict.fromkeys(
         ("cpu", "ram", "disk"), "offer"
     )
     both = "deploy: {resources: {limits: {memory: 1g, cpus: '2'}, reservations: {memory: 256m}}}"
-    bounded = spec(service(both)).resources
+    bounded = get_allocation_spec(service(both)).resources
     assert (bounded.cpu_centicores, bounded.ram_bytes) == (200, 256 << 20)
     assert bounded.details["ram"]["limit"] == 1 << 30
     assert "cpu" not in bounded.details
@@ -586,7 +605,7 @@ services:
         files=files.get,
         environ={"V": "3"},
     )
-    assert spec(done, "api").workload.document() == {
+    assert get_allocation_spec(done, "api").workload.document() == {
         "image": "z:3",
         "cmd": ["serve"],
         "environment": ["A=1", "B=three"],
@@ -596,7 +615,7 @@ services:
     }
     assert lost(done)["services.debug"] == 5
     text = "services: {a: {image: b}, debug: {image: x, profiles: [debug]}}"
-    assert spec(of(text, profiles=frozenset({"debug"})), "debug").type == "service"
+    assert get_allocation_spec(of(text, profiles=frozenset({"debug"})), "debug").type == "service"
 
 
 @pytest.mark.parametrize(
@@ -733,7 +752,7 @@ DOCUMENT = st.fixed_dictionaries(
 )
 
 
-@settings(max_examples=examples(300), deadline=None)
+@settings(max_examples=count_examples(300), deadline=None)
 @given(DOCUMENT)
 def test_any_document_translates_or_is_refused_with_lines(document: Any) -> None:
     done = translate_compose(json.dumps(document, indent=1), project="p", environ={})

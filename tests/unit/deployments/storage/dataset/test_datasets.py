@@ -13,9 +13,9 @@ from deployments.models import Dataset, DatasetCopy, DatasetVersion, Deployment
 from deployments.storage.dataset.services import record_dataset_copies, withdraw_dataset_versions
 from dmsweb.backup.rows import mark_rows_without_files
 from node.models import Onboarding, Volume
-from tests.support.packed import packed
+from tests.support.packed import store_bundle
 from tests.unit.deployments import world
-from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import make_service, scene
 from tests.unit.deployments.operations.schedule.conftest import _travelling, clock
 from workers.storage.dataset.copies import clean_dataset_copies, prepare_dataset_store
 from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
@@ -30,7 +30,7 @@ HOUR = timedelta(hours=1)
 def publish(scene, content, name="scans"):
     """Give alice's dataset its next version, and return the digest of that."""
     dataset, _ = Dataset.objects.get_or_create(owner=scene.alice, name=name)
-    digest = packed(DatasetStore.for_originals(scene.alice.did), content)
+    digest = store_bundle(DatasetStore.for_originals(scene.alice.did), content)
     dataset.versions.create(
         number=dataset.versions.count() + 1, state="ready", digest=digest, size_bytes=1 << 30
     )
@@ -42,8 +42,8 @@ def withdraw():
 
 
 def reader(kind="service", **mount):
-    allocation = service(files=[{"path": "/data", "dataset": "scans"} | mount]) | {"type": kind}
-    return world.ensemble({"read": allocation}, metadata={"name": "reader"})
+    allocation = make_service(files=[{"path": "/data", "dataset": "scans"} | mount]) | {"type": kind}
+    return world.make_ensemble({"read": allocation}, metadata={"name": "reader"})
 
 
 def running(scene):
@@ -65,7 +65,7 @@ def test_unused_copies_are_evicted_oldest_first_and_originals_never(scene):
     store, contents = DatasetStore.for_copies(scene.node.identity.did), ("mounted", "old", "new")
     mounted, old, new = digests = [publish(scene, content) for content in contents]
     for content in contents:
-        record_dataset_copies([scene.node], packed(store, content), timezone.now())
+        record_dataset_copies([scene.node], store_bundle(store, content), timezone.now())
     scene.run(reader(dataset="scans@1"))
 
     def left():
@@ -84,7 +84,7 @@ def test_unused_copies_are_evicted_oldest_first_and_originals_never(scene):
 def test_the_chunks_of_a_stopped_fetch_go_with_its_copy(scene):
     allocation, stopped = SimpleNamespace(deployment=SimpleNamespace(site="did:key:other")), "a" * 64
     store = prepare_dataset_store(allocation, stopped)
-    prepare_dataset_store(allocation, whole := packed(store, "whole"))
+    prepare_dataset_store(allocation, whole := store_bundle(store, "whole"))
     chunk = store.add(b"the first half")
     clean_dataset_copies(scene.node)
     assert store._get_chunk_path(chunk).exists()

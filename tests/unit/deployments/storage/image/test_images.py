@@ -91,8 +91,8 @@ def test_users_see_their_own_images_and_an_administrator_sees_all(place: Place) 
 def test_image_used_or_pulled_by_others_is_not_deleted(place: Place) -> None:
     place.found(web=place.alice, hand=None)
     execution = {"type": "docker", "image": "web:1"}
-    one = world.allocation("service", executor="docker", execution=execution)
-    deployment = world.submit(place.node, place.bob, world.ensemble({"one": one}))
+    one = world.make_allocation("service", executor="docker", execution=execution)
+    deployment = world.submit_ensemble(place.node, place.bob, world.make_ensemble({"one": one}))
     deployment_advance(deployment.pk)
     (item,) = place.ask(place.alice, "list")["Images"]
     assert (item["Allocations"], item["Others"]) == ([], 1)
@@ -107,8 +107,8 @@ def test_image_used_or_pulled_by_others_is_not_deleted(place: Place) -> None:
 
 def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
     place.found(web=place.alice)
-    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
-    waiting = world.submit(place.node, place.alice, world.ensemble({"one": one}))
+    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    waiting = world.submit_ensemble(place.node, place.alice, world.make_ensemble({"one": one}))
     with pytest.raises(Refusal, match=f"is used by {waiting.pk}_here.one"):
         place.ask(place.alice, "delete", Name="web:1")
     assert list_pending_images(place.node) == {"web:1"}
@@ -116,8 +116,8 @@ def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
 
 def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -> None:
     place.found(web=place.alice)
-    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
-    deployment_advance(world.submit(place.node, place.alice, world.ensemble({"one": one})).pk)
+    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    deployment_advance(world.submit_ensemble(place.node, place.alice, world.make_ensemble({"one": one})).pk)
     row = Allocation.objects.get()
     params = row.spec["execution"]["params"]
     params["build"] = {"context": "0" * 64}

@@ -49,11 +49,11 @@ from node.volume.services import (
 )
 from node.workers.services import mark_node_offline
 from tests.unit.deployments import played_site, world
-from tests.unit.deployments.lifecycle.nodes.test_giving_up import end
-from tests.unit.deployments.played_site import Provider
-from tests.unit.deployments.storage.volume.test_volume_places import lose
-from tests.unit.deployments.updating import changed, played
-from tests.unit.node.doorway import House
+from tests.unit.deployments.lifecycle.nodes.test_giving_up import remove_node
+from tests.unit.deployments.played_site import FakeProvider
+from tests.unit.deployments.storage.volume.test_volume_places import backdate_loss
+from tests.unit.deployments.updating import change_ensemble, run_until_settled
+from tests.unit.node.doorway import LocalSite
 from workers.storage.volume.folders import get_volume_folder, scan_volume_folders, set_volume_folder_aside
 
 pytestmark = pytest.mark.slow
@@ -63,8 +63,8 @@ ACROSS = pytest.mark.django_db(transaction=True, databases=["default", "nonces"]
 
 def database(*names: str, word: str = "restore", **members: Any) -> dict[str, Any]:
     mounts = [{"type": "local", "src": name, "mount_destination": f"/{name}"} for name in names]
-    return world.ensemble(
-        {"db": world.allocation("service", volumes=mounts, **members)},
+    return world.make_ensemble(
+        {"db": world.make_allocation("service", volumes=mounts, **members)},
         nodes={"here": {"allocations": ["db"], "failure_recovery": word}},
     )
 
@@ -96,8 +96,8 @@ class Lab:
         return Snapshot.objects.create(restic_id=uuid.uuid4().hex, volume=volume, created_at=at, **place)
 
     def deploy(self, tree: dict[str, Any], **asked: Any) -> Deployment:
-        row = world.submit(self.host, self.owner, tree, **asked)
-        played(row)
+        row = world.submit_ensemble(self.host, self.owner, tree, **asked)
+        run_until_settled(row)
         Volume.objects.filter(last_allocation="").update(last_allocation=f"{row.pk}_here.db")
         return row
 
@@ -106,7 +106,7 @@ class Lab:
         for name in names:
             self.volume(name)
         row = self.deploy(database(*names))
-        lose(self.first)
+        backdate_loss(self.first)
         step(row)
         return row
 
@@ -129,7 +129,7 @@ def step(row: Deployment) -> None:
         # Played machines send no reports, and a slow run would lose them.
         Node.objects.filter(lost_at=None, last_seen_at__isnull=False).update(last_seen_at=timezone.now())
         row.bid_requests.update(created_at=F("created_at") - timedelta(hours=1))
-        played(row)
+        run_until_settled(row)
     discard_orphaned_recoveries()
 
 
@@ -175,7 +175,7 @@ def test_service_starts_from_the_newest_backups_once_all_are_restored_and_report
     data, _ = lab.volume("data"), lab.volume("logs")
     newest = lab.save(data, hours_ago=2)
     row = lab.deploy(database("data", "logs"))
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     of_data, of_logs = restores()
     assert (of_data.snapshot, of_data.target) == (newest.restic_id, lab.second)
@@ -200,7 +200,7 @@ def test_old_volume_of_a_returned_machine_is_never_reused_and_outlives_the_deplo
     row = lab.lost("data")
     recovered(row)
     back(lab.first)
-    changed(row, database("data", execution={"type": "process", "cmd": ["other"]}))
+    change_ensemble(row, database("data", execution={"type": "process", "cmd": ["other"]}))
     step(row)
     assert runs_on(row) == [lab.second]
     request_deployment_stop(row, "enough")
@@ -219,7 +219,7 @@ def test_second_loss_restores_the_later_backup_onto_the_first_machine(lab: Lab) 
     back(lab.first)
     later = lab.save(Volume.objects.get(name="data"), hours_ago=1)
     lab.save(Volume.objects.get(node=lab.first), hours_ago=0)
-    lose(lab.second)
+    backdate_loss(lab.second)
     step(row)
     assert [restore.snapshot for restore in restores()] == [later.restic_id]
     recovered(row)
@@ -231,7 +231,7 @@ def test_losing_the_restore_target_moves_the_restore_to_a_third_machine(lab: Lab
     row = lab.lost("data")
     finish(restores()[0])
     third = world.make_node()
-    lose(lab.second)
+    backdate_loss(lab.second)
     step(row)
     assert (runs_on(row), names_on(lab.first), names_on(lab.second)) == ([], ["data"], [])
     recovered(row)
@@ -266,7 +266,7 @@ def test_service_lacking_a_backup_waits_for_its_machine_and_notifies_once(lab: L
     if "site" in why:
         BackupRepository.objects.all().delete()
     row = lab.deploy(database("data", "logs"))
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     step(row)
     assert (row.status, row.instances.count(), restores()) == (states.UPDATING, 1, [])
@@ -280,11 +280,11 @@ def test_service_lacking_a_backup_waits_for_its_machine_and_notifies_once(lab: L
 def test_owner_can_let_the_service_continue_without_its_data(lab: Lab) -> None:
     lab.volume("data", saved=False)
     row = lab.deploy(database("data"))
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     tree = database("data", word="stay_down")
     tree["nodes"]["here"]["peer"] = lab.second.peer_id
-    changed(row, tree)
+    change_ensemble(row, tree)
     step(row)
     assert runs_on(row) == [lab.second]
     assert f"the volume data stays behind on {lab.first.name}" in timeline(row)
@@ -320,7 +320,7 @@ def test_a_restore_that_is_refused_counts_as_failed(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
     Snapshot.objects.update(owner=None)
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     assert (runs_on(row), Transfer.objects.get().state) == ([], TransferState.FAILED)
     assert "no longer knows the owner of the volume data; the next try is at" in timeline(row)
@@ -341,7 +341,7 @@ def test_volume_excluded_from_backup_starts_empty_and_its_old_copy_is_kept(lab: 
     lab.volume("data")
     lab.volume("cache", saved=False)
     row = lab.deploy(database("data", "cache", backup={"leave_out": ["/cache"]}))
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     recovered(row)
     assert (runs_on(row), names_on(lab.first)) == ([lab.second], ["cache-lost", "data-lost"])
@@ -353,7 +353,7 @@ def test_unnamed_volume_is_restored_as_unnamed_and_the_old_one_gets_a_name(lab: 
     Volume.objects.filter(pk=lab.volume("shop_db_rows").pk).update(**declared)
     row = lab.deploy(database(), name="shop")
     Volume.objects.update(deployment_key=row.pk)
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     recovered(row)
     assert Volume.objects.get(deployment_key=row.pk, **declared).node == lab.second
@@ -365,7 +365,7 @@ def test_restore_waits_while_other_work_may_still_write_to_the_old_volume(lab: L
     lab.volume("data")
     other = lab.deploy(database("data", word="stay_down"), name="other")
     row = lab.deploy(database("data"))
-    lose(lab.first)
+    backdate_loss(lab.first)
     if stopped:
         request_deployment_stop(other, "enough")
     step(other)
@@ -380,7 +380,7 @@ def test_other_deployments_follow_a_shared_volume_which_is_restored_once(lab: La
     request_deployment_stop(stopped, "enough")
     step(stopped)
     rows = [lab.deploy(database("data"), name=name) for name in ("a", "b")]
-    lose(lab.first)
+    backdate_loss(lab.first)
     for row in (*rows, *rows):
         step(row)
     (restore,) = restores()
@@ -396,7 +396,7 @@ def test_other_deployments_follow_a_shared_volume_which_is_restored_once(lab: La
 def test_a_stop_ends_the_restore_and_a_start_begins_it_again(lab: Lab, launching: bool) -> None:
     if launching:
         lab.volume("data")
-        lose(lab.first)
+        backdate_loss(lab.first)
     row = lab.deploy(database("data")) if launching else lab.lost("data")
     finish(restores()[0])
     request_deployment_stop(row, "enough")
@@ -419,7 +419,7 @@ def test_service_stopped_or_asleep_at_the_loss_starts_from_its_backup_without_ti
     if asleep:
         mark_asleep(row, timezone.now())
     step(row)
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     assert restores() == []
     lab.start(row)
@@ -431,7 +431,7 @@ def test_service_stopped_or_asleep_at_the_loss_starts_from_its_backup_without_ti
 
 def test_update_that_adds_a_volume_waits_for_the_restore_beyond_its_deadline(lab: Lab) -> None:
     row = lab.lost("data")
-    changed(row, database("data", "fresh"))
+    change_ensemble(row, database("data", "fresh"))
     step(row)
     Update.objects.update(changed_at=timezone.now() - timedelta(days=1))
     step(row)
@@ -454,7 +454,9 @@ def test_given_up_machine_is_not_treated_as_returned(lab: Lab) -> None:
 
 
 def give_up(lab: Lab) -> None:
-    end(lab.host, ensure_user_identity(create_user("root", admin=True)), Node=lab.first.name, Force=True)
+    remove_node(
+        lab.host, ensure_user_identity(create_user("root", admin=True)), Node=lab.first.name, Force=True
+    )
 
 
 def test_service_is_restored_elsewhere_when_its_machine_is_given_up(lab: Lab) -> None:
@@ -473,11 +475,11 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
     lab.volume("data")
     row = lab.deploy(database("data"))
     if not confirmed:
-        lose(lab.first)
+        backdate_loss(lab.first)
     request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     assert row.outcome == ("stopped" if confirmed else "unconfirmed")
-    lose(lab.first)
+    backdate_loss(lab.first)
     give_up(lab)
     lab.start(row)
     recovered(row)
@@ -487,7 +489,7 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
 def test_timeline_does_not_claim_that_a_given_up_machine_confirmed_the_stop(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
-    lose(lab.first)
+    backdate_loss(lab.first)
     request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     give_up(lab)
@@ -506,7 +508,7 @@ def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_
         lab.first, lab.second = lab.second, lab.first
     request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
-    lose(lab.first)
+    backdate_loss(lab.first)
     give_up(lab)
     lab.start(row)
     assert runs_on(row) == ([] if volumes else [lab.second])
@@ -531,7 +533,7 @@ def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
     set_quota(lab.owner, {"cpu_centicores": 1})
-    lose(lab.first)
+    backdate_loss(lab.first)
     step(row)
     recovered(row)
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
@@ -590,36 +592,42 @@ def test_plan_warns_about_data_that_could_not_be_restored(lab: Lab) -> None:
 
 @ACROSS
 def test_restoring_service_neither_asks_other_sites_nor_accepts_their_bids(
-    here: House, there: Provider
+    here: LocalSite, there: FakeProvider
 ) -> None:
-    alone = played_site.submitted(here, spec={"failure_recovery": "restore"})
+    alone = played_site.submit_deployment(here, spec={"failure_recovery": "restore"})
     assert alone.bid_requests.get().unanswered == {there.other.did: OWN_MACHINES}
-    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "restore"}, "m": {"allocations": ["two"]}}
-    request = played_site.bids_in(played_site.submitted(here, allocations=allocations, nodes=nodes))
+    request = played_site.collect_bids(
+        played_site.submit_deployment(here, allocations=allocations, nodes=nodes)
+    )
     assert [bid.ensemble_node for bid in Bid.objects.filter(request=request).exclude(node__site="")] == ["m"]
 
 
 @ACROSS
 @pytest.mark.parametrize("release", [played_site.CHANGING])
-def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: House, there: Provider) -> None:
+def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: LocalSite, there: FakeProvider) -> None:
     there.states = {"db": "running"}
-    row = played_site.running(here, there, **database("data", word="redeploy"))
+    row = played_site.start_remote_deployment(here, there, **database("data", word="redeploy"))
     node = row.allocations.get().node
     assert Volume.objects.get(name="data").node == node
-    changed(row, database("data"))
-    played_site.take_work(here)
-    played_site.silent_for(2 * LOST_TIMEOUT_WHILE_STARTING)
+    change_ensemble(row, database("data"))
+    played_site.offer_capacity(here)
+    played_site.simulate_silence(2 * LOST_TIMEOUT_WHILE_STARTING)
     step(row)
     assert not Allocation.objects.filter(node=here.node).exists()
     assert "only if that is on a machine of this site" in timeline(row)
 
 
 @ACROSS
-def test_service_with_restore_recovery_cannot_move_to_another_site(here: House, there: Provider) -> None:
-    played_site.bids_in(played_site.submitted(here))  # the machine of the other site is known from its bid
-    played_site.take_work(here)
-    row = played_site.submitted(here, spec={"failure_recovery": "restore"})
-    played(row)
+def test_service_with_restore_recovery_cannot_move_to_another_site(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    played_site.collect_bids(
+        played_site.submit_deployment(here)
+    )  # the machine of the other site is known from its bid
+    played_site.offer_capacity(here)
+    row = played_site.submit_deployment(here, spec={"failure_recovery": "restore"})
+    run_until_settled(row)
     with pytest.raises(Refusal, match="works only on the machines of this site"):
         plan_move(row, there.peer_id)

@@ -27,7 +27,7 @@ NOON = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 
 def parsed(**node: Any) -> EnsembleParseResult:
     nodes = {"here": {"allocations": ["db"]} | node}
-    return parse_ensemble_document(world.ensemble({"db": world.allocation("service")}, nodes=nodes))
+    return parse_ensemble_document(world.make_ensemble({"db": world.make_allocation("service")}, nodes=nodes))
 
 
 def test_restore_looks_like_redeploy_to_instances_and_other_sites() -> None:

@@ -19,9 +19,14 @@ from deployments.storage.secret.issued_values import issue_instance_secrets
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.unit.deployments import world
-from tests.unit.deployments.storage.secret.test_secrets import Place, place, team, using
+from tests.unit.deployments.storage.secret.test_secrets import (
+    SecretSite,
+    create_vision_team,
+    make_ensemble_with_secrets,
+    place,
+)
 
 __all__ = ["place"]
 pytestmark = pytest.mark.slow
@@ -57,17 +62,17 @@ def log_in(user) -> Client:
     return client
 
 
-def deploy_app(place: Place, text: str) -> App:
+def deploy_app(place: SecretSite, text: str) -> App:
     deployment = Deployment.objects.get(pk=place.ask(place.alice, "new", Ensemble=text)["EnsembleID"])
     spec = parse_ensemble(text).require_ensemble().allocations["one"].document()
-    instance = instance_row(deployment, place.node, "here.one", spec=spec)
+    instance = create_instance_row(deployment, place.node, "here.one", spec=spec)
     issue_instance_secrets(instance)
     return App(instance, log_in(place.alice.user))
 
 
 @pytest.fixture
-def app(place: Place) -> App:
-    return deploy_app(place, using(NAME))
+def app(place: SecretSite) -> App:
+    return deploy_app(place, make_ensemble_with_secrets(NAME))
 
 
 def test_each_reveal_is_audited_and_only_its_response_has_the_value(app: App, caplog) -> None:
@@ -84,43 +89,45 @@ def test_each_reveal_is_audited_and_only_its_response_has_the_value(app: App, ca
     )
 
 
-def test_a_value_that_a_person_sets_is_never_shown(place: Place, app: App) -> None:
+def test_a_value_that_a_person_sets_is_never_shown(place: SecretSite, app: App) -> None:
     place.set(place.alice, NAME)
     app.assert_denied("a person has set")
     app.start()
     app.assert_denied("a person has set")
     page = app.load_page()
     assert "data-login=" not in page and "Not shown: a person" in page
-    deploy_app(place, using(NAME)).assert_denied("a person has set")
+    deploy_app(place, make_ensemble_with_secrets(NAME)).assert_denied("a person has set")
 
 
-def test_a_value_without_a_recorded_origin_is_never_shown(place: Place, app: App) -> None:
+def test_a_value_without_a_recorded_origin_is_never_shown(place: SecretSite, app: App) -> None:
     sealed = Secret.objects.get().sealed
     Secret.objects.all().delete()
     Secret.objects.create(owner=place.alice, name=NAME, sealed=sealed)
-    deploy_app(place, using(NAME)).assert_denied("earlier release")
+    deploy_app(place, make_ensemble_with_secrets(NAME)).assert_denied("earlier release")
 
 
-def test_a_value_is_shown_only_after_this_deployment_received_it(place: Place, app: App) -> None:
+def test_a_value_is_shown_only_after_this_deployment_received_it(place: SecretSite, app: App) -> None:
     place.set(place.alice, NAME)
     app.start()
     place.ask(place.alice, "secret/delete", Name=NAME, Force=True)
     app.assert_denied("deleted")
-    value = deploy_app(place, using(NAME)).start()
+    value = deploy_app(place, make_ensemble_with_secrets(NAME)).start()
     app.assert_denied("generated anew")
     AllocationSecrets.objects.filter(pk=app.instance.pk).delete()
     app.assert_denied("received it yet")
     assert app.start() == app.show().json()["Secret"] == value
 
 
-def test_secrets_of_teams_registries_and_other_deployments_are_not_shown(place: Place, app: App) -> None:
-    team(place, "deployer")
+def test_secrets_of_teams_registries_and_other_deployments_are_not_shown(place: SecretSite, app: App) -> None:
+    create_vision_team(place, "deployer")
     place.set(place.bob, NAME, Team="lab/vision")
     place.set(place.alice, "KEY")
-    other = deploy_app(place, using("KEY", f"lab/vision/{NAME}"))
+    other = deploy_app(place, make_ensemble_with_secrets("KEY", f"lab/vision/{NAME}"))
     assert {other.show(name=name).status_code for name in ("KEY", NAME, f"lab/vision/{NAME}")} == {409}
     execution = {"type": "docker", "image": "alpine", "registry_login": {"username": "a", "secret": NAME}}
-    text = json.dumps(world.ensemble({"one": world.allocation(executor="docker", execution=execution)}))
+    text = json.dumps(
+        world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
+    )
     deploy_app(place, text).assert_denied("gets no generated secret")
 
 
@@ -131,7 +138,7 @@ def test_a_sleeping_app_shows_its_login_and_a_stopped_one_does_not(app: App) -> 
     assert app.show().status_code == 200
 
 
-def test_revealing_a_secret_requires_terminal_access_for_users(place: Place, app: App) -> None:
+def test_revealing_a_secret_requires_terminal_access_for_users(place: SecretSite, app: App) -> None:
     bob = log_in(place.bob.user)
     assert app.show(bob).status_code == 404
     Sharing.objects.create(deployment=app.instance.deployment, identity=place.bob, level="see")
@@ -141,7 +148,7 @@ def test_revealing_a_secret_requires_terminal_access_for_users(place: Place, app
     assert app.show(log_in(create_user("olga", role="operator"))).status_code == 200
 
 
-def test_revealing_a_secret_requires_terminal_access_for_tokens(place: Place, app: App) -> None:
+def test_revealing_a_secret_requires_terminal_access_for_tokens(place: SecretSite, app: App) -> None:
     for limits, status in (
         ({"capabilities": [EXEC], "deployment": app.instance.deployment_id}, 200),
         ({"capabilities": [EXEC], "deployment": place.deploy(place.alice, NAME).pk}, 404),
@@ -152,7 +159,7 @@ def test_revealing_a_secret_requires_terminal_access_for_tokens(place: Place, ap
         assert app.show(Client(), authorization=f"Bearer {token}").status_code == status, limits
 
 
-def test_secret_is_never_revealed_to_or_from_another_site(place: Place, app: App) -> None:
+def test_secret_is_never_revealed_to_or_from_another_site(place: SecretSite, app: App) -> None:
     payload = {"EnsembleID": app.instance.deployment_id, "Name": NAME}
     with pytest.raises(Refusal, match="signed message"):
         invoke(identity=place.admin, path=REVEAL, payload=payload, source="peer")

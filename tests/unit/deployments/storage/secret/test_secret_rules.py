@@ -32,7 +32,7 @@ from tests.unit.deployments import world
 
 
 def ensemble(executor: str = "docker", **execution: object) -> str:
-    tree = world.ensemble({"one": world.allocation()})
+    tree = world.make_ensemble({"one": world.make_allocation()})
     tree["allocations"]["one"] |= {"executor": executor}
     tree["allocations"]["one"]["execution"] = {"type": executor, "cmd": ["true"], **execution}
     if executor == "docker":

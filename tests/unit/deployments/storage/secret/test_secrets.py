@@ -31,7 +31,7 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.support.rows import instance_row
+from tests.support.rows import create_instance_row
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
@@ -40,7 +40,7 @@ VALUE = "s3cr3t-value-of-the-test"
 
 
 @dataclass
-class Place:
+class SecretSite:
     node: Node
     admin: Identity
     alice: Identity
@@ -54,28 +54,30 @@ class Place:
         return self.ask(who, "secret/set", Name=name, Secret=value, **more)
 
     def deploy(self, who: Identity, *names: str) -> Deployment:
-        answer = self.ask(who, "new", Ensemble=using(*names))
+        answer = self.ask(who, "new", Ensemble=make_ensemble_with_secrets(*names))
         return Deployment.objects.get(pk=answer["EnsembleID"])
 
 
-def using(*names: str) -> str:
+def make_ensemble_with_secrets(*names: str) -> str:
     variables = [f"V{number}=${{secret:{name}}}" for number, name in enumerate(names)]
     execution = {"type": "docker", "image": "alpine", "environment": variables}
-    return json.dumps(world.ensemble({"one": world.allocation(executor="docker", execution=execution)}))
+    return json.dumps(
+        world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
+    )
 
 
 @pytest.fixture
-def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
+def place(db: None, monkeypatch: pytest.MonkeyPatch) -> SecretSite:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
-    return Place(node, *people)
+    return SecretSite(node, *people)
 
 
-def team(place: Place, bob: str) -> None:
+def create_vision_team(place: SecretSite, bob: str) -> None:
     """alice leads lab/vision; bob is in it with a role."""
     create_organisation(place.alice, "lab")
     set_organisation_member(place.alice, "lab", place.bob, "member")
@@ -84,7 +86,7 @@ def team(place: Place, bob: str) -> None:
         set_team_member(place.alice, "lab/vision", who, get_role(role))
 
 
-def test_secret_value_is_used_but_never_returned(place: Place) -> None:
+def test_secret_value_is_used_but_never_returned(place: SecretSite) -> None:
     first = place.set(place.alice, "KEY")
     assert (first["Name"], first["New"], first["UsedBy"]) == ("KEY", True, [])
     deployment = place.deploy(place.alice, "KEY")
@@ -104,11 +106,11 @@ def test_secret_value_is_used_but_never_returned(place: Place) -> None:
     assert "KEY" in audited
 
 
-def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place: Place) -> None:
+def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place: SecretSite) -> None:
     place.set(place.alice, "API_KEY")
     for verb in ("new", "plan"):
         with pytest.raises(Refusal) as caught:
-            place.ask(place.alice, verb, Ensemble=using("API_KEI"))
+            place.ask(place.alice, verb, Ensemble=make_ensemble_with_secrets("API_KEI"))
         assert caught.value.code == "secrets_missing"
         assert caught.value.reasons[0].path == "allocations.one"
         assert "did you mean API_KEY?" in caught.value.hint.replace("`", "")
@@ -129,14 +131,14 @@ def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place
         ({"Name": "A", "Secret": "x", "Team": "no/team"}, "team"),
     ],
 )
-def test_bad_secrets_are_refused(place: Place, payload: dict[str, Any], said: str) -> None:
+def test_bad_secrets_are_refused(place: SecretSite, payload: dict[str, Any], said: str) -> None:
     with pytest.raises(Refusal, match=said):
         place.ask(place.alice, "secret/set", **payload)
     assert not Secret.objects.exists()
 
 
-def test_team_secret_is_shared_and_an_own_secret_takes_precedence(place: Place) -> None:
-    team(place, "deployer")
+def test_team_secret_is_shared_and_an_own_secret_takes_precedence(place: SecretSite) -> None:
+    create_vision_team(place, "deployer")
     assert place.set(place.alice, "KEY", "of the team", Team="lab/vision")["Name"] == "lab/vision/KEY"
     place.deploy(place.bob, "KEY", "lab/vision/KEY")
     assert load_secret_values(place.bob, ["KEY"])["KEY"].data == b"of the team"
@@ -150,8 +152,8 @@ def test_team_secret_is_shared_and_an_own_secret_takes_precedence(place: Place) 
         place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")
 
 
-def test_user_who_may_not_deploy_for_a_team_cannot_use_its_secrets(place: Place) -> None:
-    team(place, "viewer")
+def test_user_who_may_not_deploy_for_a_team_cannot_use_its_secrets(place: SecretSite) -> None:
+    create_vision_team(place, "viewer")
     place.set(place.alice, "KEY", Team="lab/vision")
     for name in ("KEY", "lab/vision/KEY"):
         with pytest.raises(Refusal, match="there is no secret"):
@@ -160,11 +162,11 @@ def test_user_who_may_not_deploy_for_a_team_cannot_use_its_secrets(place: Place)
         place.set(place.bob, "KEY", Team="lab/vision")
 
 
-def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
+def test_the_log_hides_the_values_of_all_attempts(place: SecretSite) -> None:
     place.set(place.alice, "KEY", "first-value")
     deployment = place.deploy(place.alice, "KEY")
     spec = deployment.ensemble["V1"]["allocations"]["one"]
-    row = instance_row(deployment, place.node, "here.one", spec=spec)
+    row = create_instance_row(deployment, place.node, "here.one", spec=spec)
     assert load_secret_masks(row).pairs == ()
     record_secrets_for_masking(row, load_secret_values(place.alice, ["KEY"]))
     place.set(place.alice, "KEY", "second-value")
@@ -176,15 +178,21 @@ def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
     assert deployment.status in states.UNFINISHED
 
 
-def used_by(place: Place, who: Identity) -> dict[str, list[tuple[str, str]]]:
+def used_by(place: SecretSite, who: Identity) -> dict[str, list[tuple[str, str]]]:
     listed = place.ask(who, "secret/list")["Secrets"]
     return {item["Name"]: [(one["Kind"], one["Name"]) for one in item["UsedBy"]] for item in listed}
 
 
-def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: Place, client: Any) -> None:
+def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(
+    place: SecretSite, client: Any
+) -> None:
     place.set(place.alice, "KEY")
-    schedule = place.ask(place.alice, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="nightly")
-    array = place.ask(place.alice, "array/new", Ensemble=using("KEY"), Indices="0-1", Name="sweep")
+    schedule = place.ask(
+        place.alice, "schedule/set", Ensemble=make_ensemble_with_secrets("KEY"), When="@daily", Name="nightly"
+    )
+    array = place.ask(
+        place.alice, "array/new", Ensemble=make_ensemble_with_secrets("KEY"), Indices="0-1", Name="sweep"
+    )
     assert not Deployment.objects.exists()
     assert used_by(place, place.alice) == {"KEY": [("schedule", "nightly"), ("array", "sweep")]}
     assert place.set(place.alice, "KEY", Restart=True)["Restarted"] == []
@@ -200,7 +208,7 @@ def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: 
     assert place.ask(place.alice, "secret/delete", Name="KEY")["UsedBy"] == []
 
 
-def test_scheduled_command_uses_its_own_service_and_registry_secrets(place: Place) -> None:
+def test_scheduled_command_uses_its_own_service_and_registry_secrets(place: SecretSite) -> None:
     login = format_login_secret_name(parse_image_registry("alpine"))
     for name in ("KEY", "OWN", "OTHER"):
         place.set(place.alice, name)
@@ -214,10 +222,12 @@ def test_scheduled_command_uses_its_own_service_and_registry_secrets(place: Plac
     assert used_by(place, place.alice)[login] == dump
 
 
-def test_private_schedule_of_another_member_blocks_deletion_without_being_named(place: Place) -> None:
-    team(place, "deployer")
+def test_private_schedule_of_another_member_blocks_deletion_without_being_named(place: SecretSite) -> None:
+    create_vision_team(place, "deployer")
     place.set(place.alice, "KEY", Team="lab/vision")
-    place.ask(place.bob, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="private")
+    place.ask(
+        place.bob, "schedule/set", Ensemble=make_ensemble_with_secrets("KEY"), When="@daily", Name="private"
+    )
     assert used_by(place, place.alice) == {"KEY": []}
     with pytest.raises(Refusal, match="used by 1 of other people"):
         place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")

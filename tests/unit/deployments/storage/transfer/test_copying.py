@@ -32,7 +32,7 @@ from node.actors.invocation import invoke
 from node.models import Node, Peer, Volume
 from node.outside import OUTSIDE
 from node.volume.services import record_volume_mount, record_volume_size, sum_settled_volume_bytes
-from tests.support.trees import MIB, described, filled
+from tests.support.trees import MIB, describe_folder, fill_folder
 from tests.unit.deployments import world
 from workers.storage.files.removal import remove_folder
 from workers.storage.transfer.services import (
@@ -50,7 +50,7 @@ KEY = "0" * 32
 
 
 @dataclass
-class Place:
+class VolumeSite:
     node: Node
     alice: Identity
     bob: Identity
@@ -73,10 +73,12 @@ class Place:
         return record_volume_size(row.pk, MIB, timezone.now()) or row
 
     def mounting(self, name: str) -> Allocation:
-        service = world.allocation(
+        service = world.make_allocation(
             "service", volumes=[{"type": "local", "src": name, "mount_destination": "/d"}]
         )
-        deployment = world.submit(self.node, self.alice, world.ensemble({"db": service}), name=f"uses-{name}")
+        deployment = world.submit_ensemble(
+            self.node, self.alice, world.make_ensemble({"db": service}), name=f"uses-{name}"
+        )
         deployment_advance(deployment.pk)
         return deployment.allocations.get()
 
@@ -97,29 +99,29 @@ class Place:
 
 
 @pytest.fixture
-def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
+def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeSite]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
     node = world.make_node()
-    yield Place(node, *(ensure_user_identity(create_user(name)) for name in ("alice", "bob")))
+    yield VolumeSite(node, *(ensure_user_identity(create_user(name)) for name in ("alice", "bob")))
     remove_folder(volumes)
 
 
-def refused(code: str, place: Place, verb: str, who: Identity | None = None, **payload: Any) -> str:
+def get_refusal(code: str, place: VolumeSite, verb: str, who: Identity | None = None, **payload: Any) -> str:
     with pytest.raises(Refusal) as raised:
         place.ask(verb, who, **payload)
     assert raised.value.code == code, raised.value.detail_with_hint
     return raised.value.detail_with_hint
 
 
-def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: Place) -> None:
+def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: VolumeSite) -> None:
     place.volume("data")
-    filled(place.folder("data"))
+    fill_folder(place.folder("data"))
     get_seed_path(place.folder("data")).parent.mkdir(parents=True)
     get_seed_path(place.folder("data")).write_text("began so")
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert (transfer.state, transfer.reason, place.names()) == (TransferState.DONE, "", ["backup", "data"])
-    assert described(place.folder("backup")) == described(place.folder("data"))
+    assert describe_folder(place.folder("backup")) == describe_folder(place.folder("data"))
     assert get_seed_path(place.folder("backup")).read_text() == "began so"
     assert 3 * MIB < transfer.sent_bytes < transfer.total_bytes and 0 < transfer.final_bytes < MIB / 20
     assert AuditEntry.objects.filter(path="/dms/node/volume/copy", outcome="allowed").count() == 1
@@ -129,7 +131,7 @@ def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: P
     assert place.worked(transfer.pk).source is None and place.names() == ["backup"]
 
 
-def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Place) -> None:
+def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: VolumeSite) -> None:
     place.volume("data")
     world.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
@@ -138,11 +140,11 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
     assert describe_volume_copy_wait(reader := place.mounting("backup")) == "the volume backup is copied"
     with pytest.raises(OpenFailedError, match="not whole yet"):
         AllocationTerminals().open_volume(transfer.copy_id, ExecCommand(files="look", argv=("/", "0", "1")))
-    refused("not_copied", place, "copy", Name="backup", As="third")
+    get_refusal("not_copied", place, "copy", Name="backup", As="third")
     for name in ("data", "backup"):
-        assert f"volumes cancel {transfer.pk}" in refused("volume_copied", place, "delete", Name=name)
+        assert f"volumes cancel {transfer.pk}" in get_refusal("volume_copied", place, "delete", Name=name)
     (place.folder("data") / "notes").write_text("the last words")
-    world.ended(writer, "exited")
+    world.report_ended(writer, "exited")
     assert place.worked(transfer.pk).state == TransferState.DONE
     assert (
         place.folder("backup") / "notes"
@@ -150,25 +152,25 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
 
 
 @pytest.mark.parametrize("cancelled", [True, False])
-def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: Place, cancelled: bool) -> None:
+def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: VolumeSite, cancelled: bool) -> None:
     place.volume("data", "new")
     former = place.volume("backup", "old")
     for name in ("data", "backup"):
         (place.folder(name) / "large").write_bytes(b"1" * MIB)
-    assert "--replace" in refused("volume_exists", place, "copy", Name="data", As="backup")
+    assert "--replace" in get_refusal("volume_exists", place, "copy", Name="data", As="backup")
     world.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup", Replace=True)["ID"])
     assert (transfer.sent_bytes, (place.folder("backup") / "notes").read_text()) == (3, "old")
     assert not describe_volume_copy_wait(place.mounting("backup"))
     if cancelled:
         assert place.ask("copy/cancel", ID=transfer.pk)["State"] == "cancelled"
-    world.ended(writer, "exited")
+    world.report_ended(writer, "exited")
     assert place.worked(transfer.pk).copy == (None if cancelled else former)
     assert (place.folder("backup") / "notes").read_text() == ("old" if cancelled else "new")
     assert place.names() == ["backup", "data"]
 
 
-def test_finished_copy_is_not_removed_before_it_replaces_the_target(place: Place) -> None:
+def test_finished_copy_is_not_removed_before_it_replaces_the_target(place: VolumeSite) -> None:
     place.volume("data", "new")
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
@@ -179,7 +181,7 @@ def test_finished_copy_is_not_removed_before_it_replaces_the_target(place: Place
     assert (place.folder("backup") / "notes").read_text() == "new"
 
 
-def test_copy_does_not_replace_a_volume_that_was_mounted_meanwhile(place: Place) -> None:
+def test_copy_does_not_replace_a_volume_that_was_mounted_meanwhile(place: VolumeSite) -> None:
     place.volume("data", "new")
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
@@ -187,34 +189,34 @@ def test_copy_does_not_replace_a_volume_that_was_mounted_meanwhile(place: Place)
     world.started(user := place.mounting("backup"))
     assert "is mounted" in place.worked(key).reason
     assert (place.folder("backup") / "notes").read_text() == "old"
-    world.ended(user, "exited")
+    world.report_ended(user, "exited")
     assert place.worked(key).state == TransferState.DONE
 
 
-def test_impossible_copy_is_refused_immediately(place: Place) -> None:
+def test_impossible_copy_is_refused_immediately(place: VolumeSite) -> None:
     data = place.volume("data")
-    refused("same_place", place, "copy", Name="data")
-    refused("not_found", place, "copy", place.bob, Name="data", As="mine")
-    assert "machines shows them" in refused("not_found", place, "copy", Name="data", To="nowhere")
+    get_refusal("same_place", place, "copy", Name="data")
+    get_refusal("not_found", place, "copy", place.bob, Name="data", As="mine")
+    assert "machines shows them" in get_refusal("not_found", place, "copy", Name="data", To="nowhere")
     small = world.make_node(disk_bytes=MIB // 2)
-    assert "offers no more than" in refused("no_room", place, "copy", Name="data", To=small.name)
+    assert "offers no more than" in get_refusal("no_room", place, "copy", Name="data", To=small.name)
     Node.objects.filter(pk=small.pk).update(draining_at=timezone.now())
-    refused("not_taken", place, "copy", Name="data", To=small.name)
+    get_refusal("not_taken", place, "copy", Name="data", To=small.name)
     Node.objects.filter(pk=small.pk).update(site=(site := world.make_owner("site").did))
     peer = Peer.objects.create(did=site, version="0.2.0")
-    refused("older_release", place, "copy", Name="data", To=small.name)
+    get_refusal("older_release", place, "copy", Name="data", To=small.name)
     Peer.objects.filter(pk=peer.pk).update(version="0.3.0")
-    refused("no_https", place, "copy", Name="data", To=small.name)
+    get_refusal("no_https", place, "copy", Name="data", To=small.name)
     set_quota(place.alice, {"disk_bytes": MIB + 1})
-    assert "quota" in refused("no_room", place, "copy", Name="data", As="backup")
+    assert "quota" in get_refusal("no_room", place, "copy", Name="data", As="backup")
     set_quota(place.alice, {"disk_bytes": None})
     key = start_transfer(data, place.node, name="backup").pk
-    refused("volume_copied", place, "copy", Name="data", As="backup")
-    refused("not_found", place, "copy/cancel", place.bob, ID=key)
+    get_refusal("volume_copied", place, "copy", Name="data", As="backup")
+    get_refusal("not_found", place, "copy/cancel", place.bob, ID=key)
     assert [place.ask("copy/list", who)["Total"] for who in (place.alice, place.bob)] == [1, 0]
 
 
-def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: Place) -> None:
+def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: VolumeSite) -> None:
     place.volume("data")
     set_quota(place.alice, {"disk_bytes": 3 * MIB})
     key = place.ask("copy", Name="data", As="backup")["ID"]
@@ -225,7 +227,7 @@ def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: Place) -
 
 
 def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes_no_progress(
-    place: Place,
+    place: VolumeSite,
 ) -> None:
     away = world.make_node()
     Node.objects.filter(pk=away.pk).update(lost_at=(long_ago := timezone.now() - timedelta(days=2)))
@@ -241,52 +243,52 @@ def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes
 
 
 @pytest.fixture
-def site(place: Place) -> Identity:
+def site(place: VolumeSite) -> Identity:
     site = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
     grant_capabilities(place.node.identity, site.did, ["/dms/deployment"], timedelta(days=1))
     return site
 
 
 def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
-    place: Place, site: Identity
+    place: VolumeSite, site: Identity
 ) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
     assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": False}
     assert place.ask(messages.LIST, site)["Volumes"] == []
-    refused("not_found", place, messages.KEEP, site, **asked | {"Key": "1" * 32})
+    get_refusal("not_found", place, messages.KEEP, site, **asked | {"Key": "1" * 32})
     for _ in range(2):
         place.ask(messages.KEEP, site, **asked)
         assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": True}
     assert [one["Name"] for one in place.ask(messages.LIST, site)["Volumes"]] == ["data"]
     with pytest.raises(OpenFailedError, match="receives no copy"):
         AllocationTerminals().open_volume(Volume.objects.get().pk, ExecCommand(files="receive", argv=("/",)))
-    refused("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
+    get_refusal("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
 
 
-def test_operator_can_copy_another_persons_volume_but_not_replace_one(place: Place) -> None:
+def test_operator_can_copy_another_persons_volume_but_not_replace_one(place: VolumeSite) -> None:
     place.volume("data")
     operator = ensure_user_identity(create_user("opa", role="operator"))
-    refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
+    get_refusal("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
     assert place.ask("copy", operator, Name="data", As="spare")["Name"] == "spare"
 
 
-def test_a_site_reaches_no_volume_of_another_owner(place: Place, site: Identity) -> None:
+def test_a_site_reaches_no_volume_of_another_owner(place: VolumeSite, site: Identity) -> None:
     place.volume("data")
     named = {"Peer": place.node.peer_id, "Name": "data"}
     for act in ("send", "receive"):
-        refused("not_found", place, messages.FILES, site, **named, Files=act, Command=["/"])
+        get_refusal("not_found", place, messages.FILES, site, **named, Files=act, Command=["/"])
     for path in (messages.RECEIVE, messages.KEEP):
         place.ask(path, site, **named, Key=KEY, Replace=True)
     VolumeMeter().sweep(place.node)
     assert (place.folder("data") / "notes").read_text() == "notes"
 
 
-def test_provider_enforces_its_limits_and_deletes_abandoned_copies(place: Place, site: Identity) -> None:
+def test_provider_enforces_its_limits_and_deletes_abandoned_copies(place: VolumeSite, site: Identity) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
     Node.objects.update(preferences={"owners": {"deny": [site.did]}})
-    refused("not_taken", place, messages.RECEIVE, site, **asked)
+    get_refusal("not_taken", place, messages.RECEIVE, site, **asked)
     Node.objects.update(preferences={"owner_share": 10})
-    assert "10 %" in refused("no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * world.GIB)
+    assert "10 %" in get_refusal("no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * world.GIB)
     place.ask(messages.RECEIVE, site, **asked)
     assert prune_incoming_copies(timezone.now()) == 0
     assert prune_incoming_copies(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1

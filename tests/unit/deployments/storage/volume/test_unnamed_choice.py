@@ -33,7 +33,9 @@ def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
     node, orchestrator = world.make_node(), world.make_owner()
     names = set()
     for person in people:
-        job = world.submit(node, orchestrator, world.ensemble({"db": world.allocation()}), name="shop")
+        job = world.submit_ensemble(
+            node, orchestrator, world.make_ensemble({"db": world.make_allocation()}), name="shop"
+        )
         deployment_advance(job.pk)
         rows = Deployment.objects.filter(pk=job.pk)
         rows.update(site=orchestrator.did, person=person)
@@ -44,7 +46,9 @@ def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
 
 def version(node: Node, owner: Identity, path: str = "/db", service: str = "db", **more: Any) -> Deployment:
     """Return a deployment called shop whose service has started with an unnamed volume at `path`."""
-    made = world.submit(node, owner, world.ensemble({service: world.allocation(**more)}), name="shop")
+    made = world.submit_ensemble(
+        node, owner, world.make_ensemble({service: world.make_allocation(**more)}), name="shop"
+    )
     deployment_advance(made.pk)
     allocation = made.allocations.get()
     claim_unnamed_volumes(allocation, [path] if path else [], lambda name: f"folder{owner.pk}")
@@ -88,7 +92,7 @@ def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None
 def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -> None:
     node, owner = world.make_node(), world.make_owner()
     end(version(node, owner))
-    world.submit(node, owner, world.ensemble({"db": world.allocation()}), name="shop")
+    world.submit_ensemble(node, owner, world.make_ensemble({"db": world.make_allocation()}), name="shop")
     assert prune_old_deployments(timezone.now() + timedelta(days=91)) == 1
     assert not Volume.objects.get().delete_wanted
 

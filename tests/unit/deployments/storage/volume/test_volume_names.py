@@ -43,7 +43,7 @@ def mounted(node: Node, owner: Identity, *services: str, project: str = "shop") 
     """Deploy a compose file of these services; return the volume of each."""
     text = translate_compose("services:\n" + "".join(f"  {one}\n" for one in services), project=project).text
     assert text is not None
-    row: Deployment = world.submit(node, owner, text)  # type: ignore[arg-type]
+    row: Deployment = world.submit_ensemble(node, owner, text)  # type: ignore[arg-type]
     deployment_advance(row.pk)
     request_deployment_stop(row, "shut down")
     return dict(row.allocations.values_list("name", "spec__volume__0__src"))
@@ -131,7 +131,7 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     def submit(name: str, mode: str = "", by: Identity = owner) -> Deployment:
         ensemble = translate_compose(text.format(mode), project="shop").ensemble
         assert ensemble is not None
-        return world.submit(node, by, serialize_ensemble(ensemble), name=name)
+        return world.submit_ensemble(node, by, serialize_ensemble(ensemble), name=name)
 
     first = submit("shop")
     with pytest.raises(Refusal, match="its db writes to the same volume shop_rows") as fault:

@@ -25,7 +25,7 @@ from deployments.storage.volume.homes import build_deployment_bid_request
 from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.services import record_volume_mount, sync_volume_rows
-from tests.support.runner import allocation_start
+from tests.support.runner import start_allocation
 from tests.unit.deployments import world
 from workers.storage.volume.folders import prepare_named_volume
 from workers.storage.volume.services import describe_missing_volume_wait
@@ -45,8 +45,9 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
 
 
 def database(**node: Any) -> dict[str, Any]:
-    return world.ensemble(
-        {"db": world.allocation("service", volumes=[VOLUME])}, nodes={"here": {"allocations": ["db"]} | node}
+    return world.make_ensemble(
+        {"db": world.make_allocation("service", volumes=[VOLUME])},
+        nodes={"here": {"allocations": ["db"]} | node},
     )
 
 
@@ -55,7 +56,7 @@ def data_at(node: Node, owner: Identity) -> None:
 
 
 def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) -> Deployment:
-    deployment = world.submit(host, owner, tree, **asked)
+    deployment = world.submit_ensemble(host, owner, tree, **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -86,7 +87,7 @@ def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node,
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
 
 
-def lose(node: Node) -> None:
+def backdate_loss(node: Node) -> None:
     late = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s + 1)
     Node.objects.filter(pk=node.pk).update(last_seen_at=late, lost_at=late)
 
@@ -99,7 +100,7 @@ def notices(deployment: Deployment) -> list[str]:
     return list(deployment.events.filter(kind="notice").values_list("text", flat=True))
 
 
-@pytest.mark.parametrize("away", [lose, drain])
+@pytest.mark.parametrize("away", [backdate_loss, drain])
 def test_service_is_refused_or_queued_while_its_volume_node_is_unavailable(
     three: tuple[Node, Node, Node], away: Callable[[Node], None]
 ) -> None:
@@ -129,7 +130,7 @@ def test_queue_reserves_capacity_only_on_the_node_of_the_volume(three: tuple[Nod
     data_at(three[0], owner)
 
     def small(node: Node) -> Deployment:
-        tree = world.ensemble({"one": world.allocation("service")})
+        tree = world.make_ensemble({"one": world.make_allocation("service")})
         tree["nodes"]["here"]["peer"] = node.peer_id
         return deployed(three[0], owner, tree)
 
@@ -145,7 +146,7 @@ def test_start_after_the_volume_was_deleted_reports_it_as_new(three: tuple[Node,
     owner = world.make_owner()
     data_at(three[0], owner)
     deployment = deployed(three[0], owner, database())
-    world.ended(deployment.allocations.get(), "start_failed")
+    world.report_ended(deployment.allocations.get(), "start_failed")
     deployment_advance(deployment.pk)
     delete_volume(Volume.objects.get())
     start_ended_deployment(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
@@ -168,7 +169,7 @@ def test_redeploy_moves_and_reports_the_volume_left_behind(three: tuple[Node, No
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
     world.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
-    lose(three[2])
+    backdate_loss(three[2])
     deployment_advance(deployment.pk)
     assert deployment.allocations.get().node in three[:2]
     assert notices(deployment)[-1].startswith(f"the volume data stays behind on {three[2].name}")
@@ -182,7 +183,7 @@ def test_new_version_goes_to_the_node_where_its_predecessor_is_starting(
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
     world.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
-    lose(three[2])
+    backdate_loss(three[2])
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     starting = deployment.allocations.get()
@@ -209,8 +210,8 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
         record_volume_mount(
             node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
         )
-    tree = world.ensemble(
-        {name: world.allocation("service", volumes=[VOLUME]) for name in homes},
+    tree = world.make_ensemble(
+        {name: world.make_allocation("service", volumes=[VOLUME]) for name in homes},
         nodes={name: {"allocations": [name]} for name in homes},
     )
     assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
@@ -258,10 +259,10 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
     record_volume_mount(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
     allocation = deployed(three[0], owner, database()).allocations.get()
     folder.rmdir()
-    allocation_start(allocation.pk)
+    start_allocation(allocation.pk)
     allocation.refresh_from_db()
     assert allocation.status == "pending" and allocation.progress.endswith("volumes delete data")
-    allocation_start(allocation.pk)
+    start_allocation(allocation.pk)
     assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
     assert not folder.exists()
     folder.mkdir()

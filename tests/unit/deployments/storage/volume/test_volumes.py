@@ -96,7 +96,9 @@ def test_users_see_and_delete_their_own_volumes_and_an_administrator_all(place: 
 
 def mounting(place: Place, name: str, *, read_only: bool = False) -> Deployment:
     mount = {"type": "local", "name": "d", "src": name, "mount_destination": "/d", "read_only": read_only}
-    return world.submit(place.node, place.alice, world.ensemble({"one": world.allocation(volumes=[mount])}))
+    return world.submit_ensemble(
+        place.node, place.alice, world.make_ensemble({"one": world.make_allocation(volumes=[mount])})
+    )
 
 
 def shared_volume(
@@ -168,7 +170,9 @@ def test_a_volume_stays_while_a_deployment_waits_to_mount_it(place: Place) -> No
 
 def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) -> None:
     place.volume(place.alice, ".files")
-    waiting = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
+    waiting = world.submit_ensemble(
+        place.node, place.alice, world.make_ensemble({"one": world.make_allocation()})
+    )
     params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
     params["files"] = [{"path": "/www", "bundle": "0" * 64}]
     add_version_if_changed(
@@ -190,7 +194,9 @@ def test_volume_mounted_by_an_unfinished_deployment_is_not_deleted(place: Place)
 
 def test_uploaded_files_stay_while_a_deployment_uses_them(place: Place) -> None:
     place.volume(place.alice, ".files")
-    used = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
+    used = world.submit_ensemble(
+        place.node, place.alice, world.make_ensemble({"one": world.make_allocation()})
+    )
     deployment_advance(used.pk)
     row = used.allocations.get()
     row.spec["execution"]["params"]["files"] = [{"path": "/www", "bundle": "0" * 64}]

@@ -135,7 +135,7 @@ class Site:
 
     def submit(self, tree: dict[str, Any], **asked: Any) -> None:
         """A person deploys something, and is told that it is accepted."""
-        made = world.submit(self.node, self.owner, tree, deadline_s=80_000, **asked)
+        made = world.submit_ensemble(self.node, self.owner, tree, deadline_s=80_000, **asked)
         self.told.deployments.append(made.pk)
         if Node.objects.filter(preferences__has_key=GUEST_HOURS).exists():
             self.tell(made.pk, "fault")
