@@ -20,7 +20,7 @@ import httpx._transports.default
 import hypothesis
 import pytest
 
-from tests.support import engine, migrated, services
+from tests.support import engine, migrated_databases, services
 from tests.support.endpoint_guard import no_endpoint_outside_homes
 from tests.support.examples import count_examples, is_full_run
 from tests.support.home import HOME, on_postgresql
@@ -32,6 +32,17 @@ if TYPE_CHECKING:
     from docker import DockerClient
 
 __all__ = ["no_endpoint_outside_homes", "shared_testbed", "testbed", "undefined_template_variables"]
+
+# pytest explains failed assertions only in test modules, plugins, and what is registered here.
+pytest.register_assert_rewrite(
+    "tests.support.deployments",
+    "tests.support.executors",
+    "tests.support.live",
+    "tests.support.multisite",
+    "tests.support.node",
+    "tests.support.storage",
+    "tests.support.web",
+)
 
 # Pages, commands and routes read and write through what the other rooms test. These build queries of their own.
 OWN_QUERIES = frozenset(
@@ -81,7 +92,7 @@ def pytest_configure(config: pytest.Config) -> None:
     from django.conf import settings
     from django.test import TransactionTestCase
 
-    from tests.support.emptying import empty_databases
+    from tests.support.database_cleanup import empty_databases
 
     settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
     settings.STORAGES = settings.STORAGES | {
@@ -182,7 +193,7 @@ def django_db_keepdb(django_db_modify_db_settings: None) -> bool:
     """Let Django take over test databases that were migrated once for all processes."""
     from django.conf import settings
 
-    migrated.prepare_test_databases(settings.DATABASES)
+    migrated_databases.prepare_test_databases(settings.DATABASES)
     return True
 
 
@@ -223,5 +234,5 @@ def postgres_spare_url(postgres_server: str) -> str:
 
 
 def _migrated_database(server: str) -> str:
-    template = migrated.ensure_postgres_template(server)
+    template = migrated_databases.ensure_postgres_template(server)
     return services.create_postgres_database(server, f"dms_{uuid.uuid4().hex}", template)

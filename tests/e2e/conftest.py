@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
-from tests.e2e.working import free_the_disk, onboard_when_free, remove_all_work
+from tests.support.live.operations import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.require import require
 from tests.support.site import Site, running_site
 

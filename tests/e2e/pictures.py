@@ -17,10 +17,10 @@ from tempfile import TemporaryDirectory
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
-from tests.e2e.working import remove_all_work
 from tests.support.gpus.machines import GAMING_PC, MACHINES
 from tests.support.gpus.simulation import Simulation
 from tests.support.home import HOME
+from tests.support.live.operations import remove_all_work
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

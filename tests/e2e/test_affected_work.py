@@ -10,9 +10,9 @@ from collections.abc import Iterator
 import pytest
 
 from dmsweb.launch import affected_work
-from tests.e2e.working import onboard_when_free
+from tests.support.deployments import factories
+from tests.support.live.operations import onboard_when_free
 from tests.support.site import ROOT, Site, running_site
-from tests.unit.deployments import world
 
 WARNING = "warning: the schedule nightly of admin: "
 
@@ -38,7 +38,7 @@ def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
             return done.returncode, b"".join(iter(terminal.readline, b"end\r\n")).decode()
 
     onboard_when_free(site)
-    job = world.make_ensemble({"job": world.make_allocation()})
+    job = factories.make_ensemble({"job": factories.make_allocation()})
     site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
     argv = [sys.executable, *affected_work.ARGUMENTS]
     preview = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=120, check=True)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.e2e import working
+from tests.support.live import operations
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -26,7 +26,7 @@ class Project:
         self.site, self.folder, self.name = site, folder, folder.name[-12:].strip("_")
 
     def apply(self, *options: str, greeting: str = "one", **web: Any) -> subprocess.CompletedProcess[str]:
-        common = {"image": working.IMAGE, "init": True, "restart": "always", "deploy": SMALL}
+        common = {"image": operations.IMAGE, "init": True, "restart": "always", "deploy": SMALL}
         database = {
             "command": ["sh", "-c", "echo start >> /data/starts; exec sleep 900"],
             "volumes": ["data:/data"],
@@ -46,7 +46,7 @@ class Project:
 
     def executions(self) -> dict[str, str]:
         """Return the container of each service."""
-        rows = working.get_deployment_info(self.site, self.name)["Allocations"]
+        rows = operations.get_deployment_info(self.site, self.name)["Allocations"]
         return {row["name"].partition(".")[2]: row["execution_id"] for row in rows}
 
     def history(self) -> list[str]:
@@ -72,7 +72,7 @@ def project(site: Site, tmp_path: Path) -> Project:
 def test_apply_replaces_only_changed_services_and_rollback_restores_them(
     site: Site, project: Project
 ) -> None:
-    key, before = working.get_deployment_info(site, project.name)["ID"], project.executions()
+    key, before = operations.get_deployment_info(site, project.name)["ID"], project.executions()
     assert "nothing has changed" in project.apply("--wait").stderr
 
     shown = project.apply("--dry-run", greeting="two").stdout
@@ -101,12 +101,12 @@ def test_apply_replaces_only_changed_services_and_rollback_restores_them(
     done = project.apply("--wait", greeting="four")
     assert (done.returncode, project.read("web", "/tmp/index.html")) == (0, ["four"]), done.stderr
     assert project.read("db", "/data/starts") == ["start", "start"]
-    working.shut_down(site, key)
+    operations.shut_down(site, key)
 
 
 def test_every_bad_version_rolls_back_automatically_with_a_reason(site: Site, project: Project) -> None:
     (project.folder / "Dockerfile").write_text(
-        f"FROM {working.IMAGE}\nRUN echo a $((6 * 7))nd mistake; false\n"
+        f"FROM {operations.IMAGE}\nRUN echo a $((6 * 7))nd mistake; false\n"
     )
     bad: dict[str, dict[str, Any]] = {
         "gave up after 42": {"command": ["sh", "-c", "echo gave up after $$((6 * 7)); exit 3"]},
@@ -122,10 +122,10 @@ def test_every_bad_version_rolls_back_automatically_with_a_reason(site: Site, pr
         assert words in done.stdout + done.stderr, done
         assert project.executions() == before
     assert project.history() == [*["failed"] * len(bad), "up"]
-    assert working.get_deployment_info(site, project.name)["Status"] == "Running"
-    key = working.get_deployment_info(site, project.name)["ID"]
-    wait_for(lambda: len(working.list_containers(key)) == 2, what="the removal of the failed containers")
-    working.shut_down(site, key)
+    assert operations.get_deployment_info(site, project.name)["Status"] == "Running"
+    key = operations.get_deployment_info(site, project.name)["ID"]
+    wait_for(lambda: len(operations.list_containers(key)) == 2, what="the removal of the failed containers")
+    operations.shut_down(site, key)
 
 
 def test_an_update_is_paused_promoted_superseded_and_cancelled(site: Site, project: Project) -> None:

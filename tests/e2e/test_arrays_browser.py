@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.e2e.test_secrets_browser import check_page_layout
-from tests.e2e.working import IMAGE
+from tests.support.live.operations import IMAGE
 from tests.support.require import require
 
 # The task of the line `bad` fails until the volume has seen it.

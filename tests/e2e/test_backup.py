@@ -20,7 +20,8 @@ from dmsweb.backup import archive
 from dmsweb.home import Home
 from dmsweb.setup.certificate import ensure_certificate
 from dmsweb.site.behaviors import SET
-from tests.e2e.working import (
+from tests.support.envelopes import Signer, make_rest_client
+from tests.support.live.operations import (
     IMAGE,
     deploy,
     list_containers,
@@ -29,7 +30,6 @@ from tests.e2e.working import (
     shut_down,
     wait_for_status,
 )
-from tests.support.envelopes import Signer, make_rest_client
 from tests.support.require import ROOT, require
 from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site

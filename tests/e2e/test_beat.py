@@ -16,7 +16,7 @@ from redis import Redis
 from dmsweb.home import Home
 from dmsweb.launch.broker import build_embedded_broker_url
 from node.periodic.lease import KEY
-from tests.e2e.working import get_process, query_column, wait_for_replacement
+from tests.support.live.operations import get_process, query_column, wait_for_replacement
 from tests.support.services import run_postgres, wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.runtime.schedule import BEAT_SCHEDULE

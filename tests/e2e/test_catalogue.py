@@ -7,9 +7,9 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
-from tests.e2e.working import wait_for_status
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
 from tests.support.git_server import serve_repositories
+from tests.support.live.operations import wait_for_status
 from tests.support.require import require
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.working import (
+from tests.support.live.operations import (
     IMAGE,
     call,
     deploy,

@@ -20,7 +20,7 @@ from tests.e2e.test_examples import (
     wait_for_allocation_end,
     wait_for_page,
 )
-from tests.e2e.working import shut_down, wait_for_built_image
+from tests.support.live.operations import shut_down, wait_for_built_image
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site

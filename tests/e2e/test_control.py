@@ -13,9 +13,9 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e import working
 from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support.envelopes import make_rest_client
+from tests.support.live import operations
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -42,7 +42,7 @@ def clean(live: Site) -> Iterator[None]:
         resources = live.json("resources")
         return bool(resources["free"] == resources["onboarded"])
 
-    wait_for(free, timeout_s=working.PATIENCE_S, what="the whole offer", every_s=1)
+    wait_for(free, timeout_s=operations.PATIENCE_S, what="the whole offer", every_s=1)
 
 
 def rows(site: Site) -> list[dict[str, Any]]:
@@ -51,7 +51,7 @@ def rows(site: Site) -> list[dict[str, Any]]:
 
 
 def tree(cores: float, *, kind: str = "service", command: str = "sleep 600", **more: Any) -> dict[str, Any]:
-    document = working.make_ensemble(command, kind=kind, executor="process", **more)
+    document = operations.make_ensemble(command, kind=kind, executor="process", **more)
     document["allocations"]["one"]["resources"]["cpu"]["cores"] = cores
     return document
 
@@ -66,11 +66,11 @@ def queued(site: Site, deployment: str) -> dict[str, Any]:
     """Wait until it is queued and return what the site says about it."""
 
     def look() -> dict[str, Any] | None:
-        shown = working.get_deployment_info(site, deployment)
+        shown = operations.get_deployment_info(site, deployment)
         assert shown["Status"] == "Preparing", shown
         return shown if "Queue" in shown else None
 
-    return wait_for(look, timeout_s=working.PATIENCE_S, what="a place in the queue")
+    return wait_for(look, timeout_s=operations.PATIENCE_S, what="a place in the queue")
 
 
 def test_plan_predicts_the_deployment_and_changes_nothing(live: Site, tmp_path: Path) -> None:
@@ -90,15 +90,15 @@ def test_plan_predicts_the_deployment_and_changes_nothing(live: Site, tmp_path: 
     assert "cannot be placed" in words
     assert "64 cores" in words
     assert rows(live) == before
-    failed = working.wait_for_status(live, working.deploy(live, tree(64)), "Failed")
+    failed = operations.wait_for_status(live, operations.deploy(live, tree(64)), "Failed")
     assert [reason["check"] for reason in failed["Reasons"]] == [item["check"] for item in answer["reasons"]]
     assert "64 cores" in live.cli("show", failed["ID"]).stdout
 
 
 @pytest.mark.ci
 def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: Path) -> None:
-    first = working.deploy(live, tree(0.8))
-    working.wait_for_status(live, first, "Running")
+    first = operations.deploy(live, tree(0.8))
+    operations.wait_for_status(live, first, "Running")
     second = live.json("deploy", "-f", file(tmp_path, 0.9), "--queue")["id"]
     assert queued(live, second)["Queue"]["Place"] == 1
     third = live.json("deploy", "-f", file(tmp_path, 0.7), "--queue-for", "3600")["id"]
@@ -109,40 +109,40 @@ def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: P
     places = {item["id"]: item["queue_place"] for item in live.json("get", "deployments")["items"]}
     assert (places[second], places[third]) == (1, 2)
     # Nobody can say when a service ends, so a small one need not wait for those in the queue.
-    small = working.deploy(live, tree(0.1))
-    working.wait_for_status(live, small, "Running")
-    working.shut_down(live, small)
+    small = operations.deploy(live, tree(0.1))
+    operations.wait_for_status(live, small, "Running")
+    operations.shut_down(live, small)
     live.cli("cancel", first)
-    working.wait_for_status(live, second, "Running")
+    operations.wait_for_status(live, second, "Running")
     assert queued(live, third)["Queue"]["Place"] == 1
     live.cli("cancel", second)
-    working.wait_for_status(live, third, "Running")
+    operations.wait_for_status(live, third, "Running")
 
 
 def test_the_queue_survives_a_lost_broker(live: Site) -> None:
-    first = working.deploy(live, tree(0.8))
-    working.wait_for_status(live, first, "Running")
-    second = working.deploy(live, tree(0.8), Queue=True)
+    first = operations.deploy(live, tree(0.8))
+    operations.wait_for_status(live, first, "Running")
+    second = operations.deploy(live, tree(0.8), Queue=True)
     queued(live, second)
-    pid = working.kill_process(live, "redis")
-    working.call(live, "shutdown", ID=first)
-    working.wait_for_replacement(live, "redis", pid)
-    working.wait_for_status(live, second, "Running")
+    pid = operations.kill_process(live, "redis")
+    operations.call(live, "shutdown", ID=first)
+    operations.wait_for_replacement(live, "redis", pid)
+    operations.wait_for_status(live, second, "Running")
 
 
 def test_the_first_terminal_after_a_restart_of_the_broker_opens(live: Site) -> None:
-    service = working.deploy(live, tree(0.1))
-    working.wait_for_status(live, service, "Running")
+    service = operations.deploy(live, tree(0.1))
+    operations.wait_for_status(live, service, "Running")
     live.cli("exec", service, "--", "true")  # the web process now has a connection to the broker
-    working.wait_for_replacement(live, "redis", working.kill_process(live, "redis"))
+    operations.wait_for_replacement(live, "redis", operations.kill_process(live, "redis"))
     assert live.cli("exec", service, "--", "echo", "opened").stdout == "opened\n"
 
 
 def test_queued_deployment_fails_at_its_queue_time_limit(live: Site) -> None:
-    first = working.deploy(live, tree(0.8))
-    working.wait_for_status(live, first, "Running")
-    waits = working.deploy(live, tree(0.8), Queue=True, QueueSeconds=1)
-    failed = working.wait_for_status(live, waits, "Failed")
+    first = operations.deploy(live, tree(0.8))
+    operations.wait_for_status(live, first, "Running")
+    waits = operations.deploy(live, tree(0.8), Queue=True, QueueSeconds=1)
+    failed = operations.wait_for_status(live, waits, "Failed")
     assert failed["Reason"].startswith("not placed within its time in the queue")
     assert failed["Reasons"][0]["needed"] == "0.8 cores"
 
@@ -152,7 +152,7 @@ def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_pat
     token = live.json("user", "token", "ann")["token"]
     assert live.json("user", "quota", "ann", "--cores", "0.5")["Limits"]["cpu_centicores"] == 50
     within = live.json("deploy", "-f", file(tmp_path, 0.3), "--url", live.url, "--token", token)["id"]
-    working.wait_for_status(live, within, "Running")
+    operations.wait_for_status(live, within, "Running")
     refused = live.cli(
         "deploy",
         "-f",
@@ -180,48 +180,48 @@ def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_pat
 
 def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> None:
     service, task = (
-        working.deploy(live, tree(0.3)),
-        working.deploy(live, tree(0.3, kind="task", command="while ! [ -e /tmp/go ]; do sleep 0.1; done")),
+        operations.deploy(live, tree(0.3)),
+        operations.deploy(live, tree(0.3, kind="task", command="while ! [ -e /tmp/go ]; do sleep 0.1; done")),
     )
-    working.wait_for_status(live, service, "Running")
-    working.wait_for_status(live, task, "Running")
+    operations.wait_for_status(live, service, "Running")
+    operations.wait_for_status(live, task, "Running")
     answer = live.json("drain", "--stop", "--reason", "a new disk")
     assert (answer["Draining"], answer["Drained"], answer["Stopping"]) == (True, False, 1)
     assert live.json("status")["draining"]
-    refused = working.wait_for_status(live, working.deploy(live, tree(0.1)), "Failed")
+    refused = operations.wait_for_status(live, operations.deploy(live, tree(0.1)), "Failed")
     assert [reason["check"] for reason in refused["Reasons"]] == ["draining"]
     assert "a new disk" in refused["Reason"]
-    waits = working.deploy(live, tree(0.1), Queue=True)
+    waits = operations.deploy(live, tree(0.1), Queue=True)
     queued(live, waits)
-    working.wait_for_status(live, service, "Completed")
+    operations.wait_for_status(live, service, "Completed")
     live.cli("exec", task, "--", "touch", "/tmp/go")
-    working.wait_for_status(live, task, "Completed")
+    operations.wait_for_status(live, task, "Completed")
 
     def drained() -> Any:
         return live.read("/nodes/")["items"][0]["drained_at"]
 
-    wait_for(drained, timeout_s=working.PATIENCE_S, what="the end of the drain", every_s=0.5)
+    wait_for(drained, timeout_s=operations.PATIENCE_S, what="the end of the drain", every_s=0.5)
     queued(live, waits)
     live.cli("drain", "--off")
-    working.wait_for_status(live, waits, "Running")
+    operations.wait_for_status(live, waits, "Running")
 
 
 def test_cancel_works_in_each_phase(live: Site) -> None:
-    running = working.deploy(live, tree(0.5))
-    working.wait_for_status(live, running, "Running")
+    running = operations.deploy(live, tree(0.5))
+    operations.wait_for_status(live, running, "Running")
     script = {"slow": "#!/bin/sh\nsleep 600\n"}
-    provisioning = working.deploy(live, tree(0.1, provision=["slow"]) | {"scripts": script})
-    wait_for(partial(_starting, live, provisioning), timeout_s=working.PATIENCE_S, what="the start")
-    waits = working.deploy(live, tree(0.9), Queue=True)
+    provisioning = operations.deploy(live, tree(0.1, provision=["slow"]) | {"scripts": script})
+    wait_for(partial(_starting, live, provisioning), timeout_s=operations.PATIENCE_S, what="the start")
+    waits = operations.deploy(live, tree(0.9), Queue=True)
     queued(live, waits)
-    with working.pause_process(live, "worker"):
-        preparing = working.deploy(live, tree(0.1))
+    with operations.pause_process(live, "worker"):
+        preparing = operations.deploy(live, tree(0.1))
         live.cli("cancel", preparing)
-        assert working.get_deployment_info(live, preparing)["Status"] == "Preparing"
+        assert operations.get_deployment_info(live, preparing)["Status"] == "Preparing"
     for deployment in (waits, provisioning, running):
         live.cli("cancel", deployment, "--wait")
     for deployment in (preparing, waits, provisioning, running):
-        assert working.wait_for_status(live, deployment, "Completed")["Reason"] == ""
+        assert operations.wait_for_status(live, deployment, "Completed")["Reason"] == ""
     again = live.cli("cancel", running, check=False)
     assert again.returncode == 1
 
@@ -253,7 +253,7 @@ def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
     for message, document in refused.items():
         answer = submit(document)
         assert (answer.status_code, answer.json()["detail"]) == (409, message), answer.text
-    working.wait_for_status(live, submit(asking()).json()["EnsembleID"], "Running")
+    operations.wait_for_status(live, submit(asking()).json()["EnsembleID"], "Running")
     again = submit(asking()).json()
     first = again["detail"].partition(";")[0]
     assert first == "quota of deployments: 1 deployment used, 1 deployment wanted, 1 deployment allowed"
@@ -263,25 +263,25 @@ def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
 def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> None:
     fails = tree(0.1, kind="task", command="exit 3", failure_recovery="one_for_one")
     fails["allocations"]["one"]["restart"] = {"max": 9, "within": "10m", "backoff": "5m", "backoff_max": "5m"}
-    restarting = working.deploy(live, fails)
+    restarting = operations.deploy(live, fails)
 
     def pausing() -> bool:
-        (found,) = working.get_deployment_info(live, restarting)["Allocations"] or ({"restart_at": None},)
+        (found,) = operations.get_deployment_info(live, restarting)["Allocations"] or ({"restart_at": None},)
         return bool(found["restart_at"])
 
-    wait_for(pausing, timeout_s=working.PATIENCE_S, what="the pause before the restart")
+    wait_for(pausing, timeout_s=operations.PATIENCE_S, what="the pause before the restart")
     live.cli("cancel", restarting, "--wait")
     with make_rest_client(live, live.token) as http:
-        path = f"/allocations/{working.get_only_allocation(live, restarting)['id']}/attempts/"
+        path = f"/allocations/{operations.get_only_allocation(live, restarting)['id']}/attempts/"
         attempts = http.get(path).json()["items"]
     assert [(item["number"], bool(item["started_at"])) for item in attempts] == [(2, False), (1, True)]
-    stubborn = working.deploy(live, tree(0.1, command="trap '' TERM; while :; do sleep 0.2; done"))
-    working.wait_for_status(live, stubborn, "Running")
+    stubborn = operations.deploy(live, tree(0.1, command="trap '' TERM; while :; do sleep 0.2; done"))
+    operations.wait_for_status(live, stubborn, "Running")
     live.cli("cancel", stubborn)
     for _ in range(2):
-        working.call(live, "shutdown", ID=stubborn)
-    assert working.get_deployment_info(live, stubborn)["Status"] == "ShuttingDown"
-    shown = working.wait_for_status(live, stubborn, "Completed")
+        operations.call(live, "shutdown", ID=stubborn)
+    assert operations.get_deployment_info(live, stubborn)["Status"] == "ShuttingDown"
+    shown = operations.wait_for_status(live, stubborn, "Completed")
     asked = [event["text"] for event in shown["Events"] if event["kind"] == "shutdown"]
     assert len(asked) == 1, asked
 
@@ -289,11 +289,11 @@ def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> N
 def test_cancel_works_at_any_moment_of_a_start(live: Site) -> None:
     phases = set()
     for step in range(8):
-        deployment = working.deploy(live, tree(0.1))
+        deployment = operations.deploy(live, tree(0.1))
         moment = time.monotonic() + 0.03 * step
         wait_for(partial(_due, moment), every_s=0.005, what="the moment")
-        working.call(live, "shutdown", ID=deployment)
-        shown = working.wait_for_status(live, deployment, "Completed")
+        operations.call(live, "shutdown", ID=deployment)
+        shown = operations.wait_for_status(live, deployment, "Completed")
         assert shown["Reason"] == ""
         phases |= {
             event["data"]["from"] for event in shown["Events"] if event["data"].get("to") == "ShuttingDown"
@@ -307,15 +307,15 @@ def _due(moment: float) -> bool:
 
 
 def _starting(site: Site, deployment: str) -> bool:
-    shown = working.get_deployment_info(site, deployment)
+    shown = operations.get_deployment_info(site, deployment)
     assert shown["Status"] in {"Preparing", "Committing", "Provisioning"}, shown
     return any(item["progress"] for item in shown["Allocations"])
 
 
 def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
     live.cli("user", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
-    first = working.deploy(live, tree(0.8))
-    working.wait_for_status(live, first, "Running")
+    first = operations.deploy(live, tree(0.8))
+    operations.wait_for_status(live, first, "Running")
     with run_chromium() as browser, open_window(browser, live, width=390, theme="dark") as window:
         log_in(window)
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from dmsweb.launch.bytecode import PACKAGES
-from tests.e2e.working import deploy, make_ensemble, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, wait_for_status
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site

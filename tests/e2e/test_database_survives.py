@@ -12,8 +12,8 @@ from pathlib import Path
 import docker
 import pytest
 
-from tests.e2e.working import onboard_when_free
 from tests.support import postgres_image
+from tests.support.live.operations import onboard_when_free
 from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

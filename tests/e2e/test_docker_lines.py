@@ -22,8 +22,8 @@ import docker
 import httpx
 import pytest
 
-from tests.e2e.working import IMAGE, wait_for_status
-from tests.support.pseudo import TerminalProcess
+from tests.support.live.operations import IMAGE, wait_for_status
+from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site

@@ -11,8 +11,8 @@ import httpx
 import pytest
 
 from deployments.rules.states import ALLOCATION_TERMINAL
-from tests.e2e.working import get_deployment_info
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import get_deployment_info
 from tests.support.owner import save_node_settings
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for

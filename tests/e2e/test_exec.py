@@ -20,7 +20,9 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
-from tests.e2e.working import (
+from tests.support.engine import connect_to_engine
+from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import (
     deploy,
     get_process,
     kill_process,
@@ -29,9 +31,7 @@ from tests.e2e.working import (
     wait_for_replacement,
     wait_for_status,
 )
-from tests.support.engine import connect_to_engine
-from tests.support.envelopes import make_rest_client
-from tests.support.pseudo import TerminalProcess
+from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 

@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, open_tab
-from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.require import require
 from tests.support.site import ROOT, Site
 

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
-from tests.e2e.working import wait_for_status
+from tests.support.live.operations import wait_for_status
 from tests.support.require import require
 
 

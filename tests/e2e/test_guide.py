@@ -12,7 +12,6 @@ import pytest
 import yaml
 
 from tests.e2e.conftest import QUICK_TIMERS
-from tests.e2e.working import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.guide import (
     Command,
     clean_output,
@@ -21,6 +20,7 @@ from tests.support.guide import (
     parse_steps,
     write_outputs,
 )
+from tests.support.live.operations import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.require import ROOT, require
 from tests.support.site import Site, running_site
 

@@ -8,7 +8,7 @@ from typing import Any
 import docker
 import pytest
 
-from tests.e2e import working
+from tests.support.live import operations
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -37,8 +37,10 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
         "start_period": "1m",
         "response": {"value": "ok"},
     }
-    tree = working.make_ensemble(SERVE, healthcheck=check)
-    tree["allocations"]["two"] = working.make_ensemble("sleep 600", depends_on=["one"])["allocations"]["one"]
+    tree = operations.make_ensemble(SERVE, healthcheck=check)
+    tree["allocations"]["two"] = operations.make_ensemble("sleep 600", depends_on=["one"])["allocations"][
+        "one"
+    ]
     tree["nodes"]["here"]["allocations"].append("two")
     done = live.cli("deploy", "-f", "-", "--wait", "--json", stdin=json.dumps(tree))
     deployment = json.loads(done.stdout)["id"]
@@ -52,7 +54,7 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
     assert "healthy" in live.cli("show", deployment).stdout
     assert {item["health"] for item in live.json("get", "allocations")["items"]} >= {"healthy", ""}
 
-    working.wait_for_replacement(live, "worker", working.kill_process(live, "worker"))
+    operations.wait_for_replacement(live, "worker", operations.kill_process(live, "worker"))
     client = docker.from_env()
     (container,) = [
         found
@@ -65,7 +67,7 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
     def failed() -> bool:
         return str(named(live.json("show", deployment), "one")["status"]) == "failed"
 
-    wait_for(failed, timeout_s=working.PATIENCE_S, what="the end of what turned ill", every_s=0.5)
+    wait_for(failed, timeout_s=operations.PATIENCE_S, what="the end of what turned ill", every_s=0.5)
     one = named(live.json("show", deployment), "one")
     assert one["reason"] == "unhealthy"
     assert "2 failures in a row; GET /health -> 404 after " in one["detail"]

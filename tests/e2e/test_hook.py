@@ -9,8 +9,14 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import IMAGE, kill_process, list_site_images, remove_all_work, wait_for_status
 from tests.support.git_server import run_git, serve_repositories
+from tests.support.live.operations import (
+    IMAGE,
+    kill_process,
+    list_site_images,
+    remove_all_work,
+    wait_for_status,
+)
 from tests.support.require import require
 from tests.support.services import wait_for
 

@@ -16,9 +16,9 @@ import pytest
 from playwright.sync_api import Page
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
-from tests.e2e.working import make_ensemble, onboard_when_free
 from tests.integration.proxies import nginx
 from tests.support import hostile_service
+from tests.support.live.operations import make_ensemble, onboard_when_free
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy

@@ -20,9 +20,9 @@ import pytest
 from docker.models.containers import Container
 
 from tests.support import site_images
+from tests.support.plain_django_site import PASSWORD
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
-from tests.support.stock import PASSWORD
 from tests.support.wheel import parse_pip_list, read_locked_versions
 from workers.executors.docker.causes import find_engine_start_time
 

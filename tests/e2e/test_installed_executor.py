@@ -14,9 +14,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.e2e.working import onboard_when_free
 from tests.support import plain_executor
 from tests.support.executor_package import install_executor_package
+from tests.support.live.operations import onboard_when_free
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 

@@ -7,8 +7,8 @@ import json
 import pytest
 from websockets.sync.client import connect
 
-from tests.e2e.working import PATIENCE_S, deploy, make_ensemble, remove_all_work, wait_for_status
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import PATIENCE_S, deploy, make_ensemble, remove_all_work, wait_for_status
 from tests.support.owner import log_in_as_admin, submit_form
 from tests.support.require import ROOT, has, require
 from tests.support.services import wait_for

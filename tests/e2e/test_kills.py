@@ -7,8 +7,8 @@ from pathlib import Path
 import docker
 import pytest
 
-from tests.e2e import working
 from tests.integration.docker_registry import push, run_registry, run_relay
+from tests.support.live import operations
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -29,19 +29,19 @@ def live(site: Site) -> Site:
 def services(live: Site) -> dict[str, str]:
     """One service in a container, one in a sandbox: deployment by executor; they run through all the kills."""
     found = {
-        name: working.deploy(live, working.make_ensemble("sleep 600", executor=name))
+        name: operations.deploy(live, operations.make_ensemble("sleep 600", executor=name))
         for name in ("docker", "process")
     }
     for deployment in found.values():
-        working.wait_for_status(live, deployment, "Running")
+        operations.wait_for_status(live, deployment, "Running")
     return found
 
 
 def unharmed(site: Site, services: dict[str, str]) -> dict[str, object]:
     """Return by what one would notice that a service had been started again."""
-    state: dict[str, object] = {"containers": working.list_containers(services["docker"])}
+    state: dict[str, object] = {"containers": operations.list_containers(services["docker"])}
     for deployment in services.values():
-        shown = working.get_deployment_info(site, deployment)
+        shown = operations.get_deployment_info(site, deployment)
         (allocation,) = shown["Allocations"]
         assert (shown["Status"], allocation["status"], allocation["attempt"]) == ("Running", "running", 1)
         state[deployment] = (allocation["execution_id"], allocation["started_at"])
@@ -55,33 +55,33 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
     require("registry")
     before = unharmed(live, services)
     client = docker.from_env()
-    ending = working.deploy(live, working.make_ensemble(ENDS, kind="task"))
-    working.wait_for_status(live, ending, "Running")
+    ending = operations.deploy(live, operations.make_ensemble(ENDS, kind="task"))
+    operations.wait_for_status(live, ending, "Running")
     with run_registry(tmp_path) as store, run_relay(store.port, 2 << 20) as slow:
         push(client, f"{store.host}/app:1", size=6 << 20)
-        tree = working.make_ensemble(["/no-such-program"], image=f"{slow.host}/app:1")
-        pulling = working.deploy(live, tree)
+        tree = operations.make_ensemble(["/no-such-program"], image=f"{slow.host}/app:1")
+        pulling = operations.deploy(live, tree)
         wait_for(
             lambda: any(
                 "image" in row["progress"]
-                for row in working.get_deployment_info(live, pulling)["Allocations"]
+                for row in operations.get_deployment_info(live, pulling)["Allocations"]
             ),
             what="the pull",
         )
-        worker = working.get_node_worker(live)
-        pid = working.kill_process(live, worker)
-        dying = client.containers.get(working.list_containers(ending)[0])
+        worker = operations.get_node_worker(live)
+        pid = operations.kill_process(live, worker)
+        dying = client.containers.get(operations.list_containers(ending)[0])
         dying.exec_run(["touch", "/tmp/go"])
         dying.wait()  # it ends while no worker lives
-        submitted = working.deploy(live, working.make_ensemble("true", kind="task", executor="process"))
-        working.wait_for_replacement(live, worker, pid)
-        working.wait_for_status(live, submitted, "Completed")
-        failed = working.wait_for_status(live, pulling, "Failed")
+        submitted = operations.deploy(live, operations.make_ensemble("true", kind="task", executor="process"))
+        operations.wait_for_replacement(live, worker, pid)
+        operations.wait_for_status(live, submitted, "Completed")
+        failed = operations.wait_for_status(live, pulling, "Failed")
         (pulled,) = failed["Allocations"]
         assert (pulled["reason"], pulled["attempt"]) == ("start_failed", 1), pulled
         client.images.remove(f"{slow.host}/app:1", force=True)
     client.close()
-    (ended,) = working.wait_for_status(live, ending, "Failed")["Allocations"]
+    (ended,) = operations.wait_for_status(live, ending, "Failed")["Allocations"]
     assert (ended["reason"], ended["exit_code"], ended["attempt"]) == ("exit_code", 5, 1)
     assert live.cli("logs", ending).stdout == "begun\ndone\n"
     assert unharmed(live, services) == before
@@ -89,35 +89,36 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
 
 def test_killed_broker_loses_wakeups_but_no_work(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
-    pid = working.kill_process(live, "redis")
+    pid = operations.kill_process(live, "redis")
     submitted = [
-        working.deploy(live, working.make_ensemble("true", kind="task", executor="process")) for _ in range(3)
+        operations.deploy(live, operations.make_ensemble("true", kind="task", executor="process"))
+        for _ in range(3)
     ]
-    working.wait_for_replacement(live, "redis", pid)
+    operations.wait_for_replacement(live, "redis", pid)
     for deployment in submitted:
-        working.wait_for_status(live, deployment, "Completed")
+        operations.wait_for_status(live, deployment, "Completed")
     assert unharmed(live, services) == before
 
 
 def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Site) -> None:
     names = [f"a{number}" for number in range(CROWD)]
-    one = working.make_ensemble("sleep 600", executor="process")["allocations"]["one"]
+    one = operations.make_ensemble("sleep 600", executor="process")["allocations"]["one"]
     one["resources"]["cpu"]["cores"] = 0.01
     tree = {"allocations": dict.fromkeys(names, one), "nodes": {"here": {"allocations": names}}}
-    deployment = working.deploy(live, tree)
-    shown = working.wait_for_status(live, deployment, "Running")
+    deployment = operations.deploy(live, tree)
+    shown = operations.wait_for_status(live, deployment, "Running")
     assert {item["status"] for item in shown["Manifest"]["allocations"].values()} == {"running"}
-    working.call(live, "shutdown", ID=deployment)
+    operations.call(live, "shutdown", ID=deployment)
     wait_for(
         lambda: any(
             item["status"] == "terminated"
-            for item in working.get_deployment_info(live, deployment)["Allocations"]
+            for item in operations.get_deployment_info(live, deployment)["Allocations"]
         ),
         what="the first that is stopped",
     )
-    worker = working.get_node_worker(live)
-    working.wait_for_replacement(live, worker, working.kill_process(live, worker))
-    ended = working.wait_for_status(live, deployment, "Completed")["Allocations"]
+    worker = operations.get_node_worker(live)
+    operations.wait_for_replacement(live, worker, operations.kill_process(live, worker))
+    ended = operations.wait_for_status(live, deployment, "Completed")["Allocations"]
     assert [item["status"] for item in ended] == ["terminated"] * CROWD
     assert {item["attempt"] for item in ended} == {1}
 
@@ -125,9 +126,9 @@ def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Sit
 def test_services_outlive_a_site_restart_and_are_adopted(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
     live.cli("down")
-    assert working.list_containers(services["docker"]) == before["containers"]
+    assert operations.list_containers(services["docker"]) == before["containers"]
     live.up()
     assert unharmed(live, services) == before
-    working.shut_down(live, *services.values())
-    assert working.list_containers(services["docker"]) == []
-    wait_for(lambda: working.no_network(live, services["docker"]), what="the network's removal")
+    operations.shut_down(live, *services.values())
+    assert operations.list_containers(services["docker"]) == []
+    wait_for(lambda: operations.no_network(live, services["docker"]), what="the network's removal")

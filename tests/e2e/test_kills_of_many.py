@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from tests.e2e import working
 from tests.e2e.conftest import QUICK_TIMERS
 from tests.e2e.test_kills import *  # noqa: F403 - its fixtures and tests, which use the `site` below
+from tests.support.live import operations
 from tests.support.services import run_postgres
 from tests.support.site import Site, running_site
 
@@ -21,9 +21,9 @@ MANY = ("--web", "2", "--workers", "2")
 def site() -> Iterator[Site]:
     counts = {"DMS_WEB_PROCESSES": "2", "DMS_WORKER_PROCESSES": "2"}
     with run_postgres() as url, running_site(QUICK_TIMERS | counts | {"DATABASE_URL": url}) as running:
-        working.onboard_when_free(running)
+        operations.onboard_when_free(running)
         yield running
-        working.remove_all_work(running)
+        operations.remove_all_work(running)
 
 
 def test_each_process_has_a_status_entry_and_its_own_log(site: Site) -> None:
@@ -49,7 +49,7 @@ def test_either_web_process_serves_alone_and_reports_shared_counters(site: Site)
 
     before = counted()
     for name in ("web", "web-2"):
-        with working.pause_process(site, name):
+        with operations.pause_process(site, name):
             site.ask("/public/status")
     assert counted() == before + 2
-    working.wait_for_replacement(site, "web-2", working.kill_process(site, "web-2"))
+    operations.wait_for_replacement(site, "web-2", operations.kill_process(site, "web-2"))

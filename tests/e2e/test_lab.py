@@ -15,7 +15,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.working import IMAGE, list_containers, onboard_when_free, remove_all_work
+from tests.support.live.operations import IMAGE, list_containers, onboard_when_free, remove_all_work
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -7,7 +7,7 @@ import json
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.working import deploy, make_ensemble, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, wait_for_status
 from tests.support.services import wait_for
 from tests.support.site import Site
 

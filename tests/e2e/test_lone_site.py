@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from node.actors.registry import REGISTRY
-from tests.e2e.working import onboard_when_free
+from tests.support.live.operations import onboard_when_free
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

@@ -14,9 +14,15 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.working import IMAGE, get_node_worker, kill_process, onboard_when_free, query_column
 from tests.support import postgres_image
 from tests.support.backups import S3_KEYS, damage_repository, run_s3_server, run_sftp_server
+from tests.support.live.operations import (
+    IMAGE,
+    get_node_worker,
+    kill_process,
+    onboard_when_free,
+    query_column,
+)
 from tests.support.require import require
 from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.e2e.working import IMAGE, deploy, make_ensemble, query_column, remove_all_work
+from tests.support.live.operations import IMAGE, deploy, make_ensemble, query_column, remove_all_work
 from tests.support.lossy_proxy import run_lossy_proxy
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.working import IMAGE, onboard_when_free
 from tests.launcher.newer.running import newer_engine
+from tests.support.live.operations import IMAGE, onboard_when_free
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

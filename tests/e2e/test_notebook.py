@@ -12,8 +12,8 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.e2e.browser import Visitor, open_window, wait_for_deployment_page
 from tests.e2e.test_open_elsewhere import sites as sites  # noqa: PLC0414 - a fixture
-from tests.e2e.working import onboard_when_free, shut_down
 from tests.support.engine import connect_to_engine
+from tests.support.live.operations import onboard_when_free, shut_down
 from tests.support.services import wait_for
 from tests.support.site import Site
 from workers.images.base_files import build_host_tools_layer, list_shared_libraries

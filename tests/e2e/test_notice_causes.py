@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e import working
 from tests.e2e.browser import Visitor
+from tests.support.live import operations
 from tests.support.receivers import HOST, WebhookReceiver
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -54,9 +54,9 @@ class Listener:
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
     with running_site(QUICK) as running:
-        working.onboard_when_free(running)
+        operations.onboard_when_free(running)
         yield running
-        working.remove_all_work(running)
+        operations.remove_all_work(running)
 
 
 @pytest.fixture(scope="module")
@@ -66,27 +66,27 @@ def listener(site: Site) -> Iterator[Listener]:
 
 
 def named(name: str, command: str, kind: str = "task", **changes: Any) -> dict[str, Any]:
-    return working.make_ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
+    return operations.make_ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
 
 
 def test_only_unwatched_runs_send_notices(
     site: Site, listener: Listener, window: Visitor, tmp_path: Path
 ) -> None:
-    done = site.cli("run", "--name", "attached", *SMALL, working.IMAGE, "sh", "-c", "exit 3", check=False)
+    done = site.cli("run", "--name", "attached", *SMALL, operations.IMAGE, "sh", "-c", "exit 3", check=False)
     assert done.returncode == 3, done.stderr
     file = tmp_path / "waited.yaml"
     file.write_text(json.dumps({"version": "V1"} | named("waited", "true")))
     site.cli("deploy", "-f", str(file), "--wait")
 
-    shown = working.deploy(site, named("shown", "until [ -e /tmp/go ]; do sleep 0.2; done; exit 4"))
-    working.wait_for_status(site, shown, "Running")
+    shown = operations.deploy(site, named("shown", "until [ -e /tmp/go ]; do sleep 0.2; done; exit 4"))
+    operations.wait_for_status(site, shown, "Running")
     page = window.open(f"/deployments/{shown}/logs/")
     page.wait_for_selector("html[data-live=on]")
     site.cli("exec", shown, "one", "--", "touch", "/tmp/go", check=False)
     expect(page.get_by_text("Failed").first).to_be_visible(timeout=60_000)
 
-    working.deploy(site, named("good", "true"))
-    working.deploy(site, named("bad", "exit 5"))
+    operations.deploy(site, named("good", "true"))
+    operations.deploy(site, named("bad", "exit 5"))
     listener.hears("good", "ended")
     listener.hears("bad", "failed")
     assert [listener.about(name) for name in ("attached", "waited", "shown")] == [[], [], []]
@@ -94,8 +94,8 @@ def test_only_unwatched_runs_send_notices(
 
 def test_end_notice_is_delivered_after_site_and_receiver_were_down(site: Site, listener: Listener) -> None:
     listener.hooks.down()
-    working.wait_for_status(site, working.deploy(site, named("night", "exit 1")), "Failed")
-    working.kill_process(site, working.get_node_worker(site))
+    operations.wait_for_status(site, operations.deploy(site, named("night", "exit 1")), "Failed")
+    operations.kill_process(site, operations.get_node_worker(site))
     site.cli("down")
     site.up()
     wait_for(
@@ -112,17 +112,17 @@ def test_end_notice_is_delivered_after_site_and_receiver_were_down(site: Site, l
 
 def test_each_service_problem_sends_one_notice(site: Site, listener: Listener) -> None:
     restart = {"max": 1000, "backoff": "1s", "backoff_max": "1s"}
-    loop = working.deploy(
+    loop = operations.deploy(
         site, named("loop", "exit 1", "service", failure_recovery="one_for_one", restart=restart)
     )
     listener.hears("loop", "restarting")
 
-    web = working.deploy(site, named("web", "exec sleep 900", "service"))
-    working.wait_for_status(site, web, "Running")
-    working.call(site, "update", ID=web, Ensemble=json.dumps(named("web", "exit 2", "service")))
+    web = operations.deploy(site, named("web", "exec sleep 900", "service"))
+    operations.wait_for_status(site, web, "Running")
+    operations.call(site, "update", ID=web, Ensemble=json.dumps(named("web", "exit 2", "service")))
     listener.hears("web", "went_back")
     assert listener.about("loop") == ["restarting"]
-    working.shut_down(site, loop)
+    operations.shut_down(site, loop)
 
     site.ask("/dms/node/drain", Move=True)
     listener.hears("web", "went_back", "must_move")
@@ -130,9 +130,9 @@ def test_each_service_problem_sends_one_notice(site: Site, listener: Listener) -
 
     whole = {"cpu": {"cores": 1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
     late = named("late", "exec sleep 900", "service", resources=whole) | {"max_runtime": "45s"}
-    waiting = working.deploy(site, late, Queue=True)
+    waiting = operations.deploy(site, late, Queue=True)
     wait_for(lambda: site.read(f"/deployments/{waiting}/")["queued_at"], what="its place in the queue")
-    working.shut_down(site, web)
+    operations.shut_down(site, web)
     listener.hears("late", "left_queue", "nearly_used", "ended")
     assert (listener.about("loop"), listener.about("web")) == (["restarting"], ["went_back", "must_move"])
 

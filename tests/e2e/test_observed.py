@@ -9,10 +9,17 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.working import PATIENCE_S, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.collector import run_collector
 from tests.support.elastic import run_elastic
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import (
+    PATIENCE_S,
+    deploy,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

@@ -19,9 +19,9 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
 from tests.integration.proxies import caddy
 from tests.support.curl import each_offer, post_with_curl
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 from tests.support.tls_proxy import TlsProxy

@@ -16,9 +16,16 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.e2e.test_forward import SERVES, exchange_data, forward_port
-from tests.e2e.working import IMAGE, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.engine import connect_to_engine
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import (
+    IMAGE,
+    deploy,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

@@ -10,7 +10,7 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from tests.e2e.working import make_ensemble, onboard_when_free
+from tests.support.live.operations import make_ensemble, onboard_when_free
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 

@@ -9,9 +9,9 @@ from typing import Any
 import docker
 import pytest
 
-from tests.e2e import working
 from tests.integration.docker_registry import push, run_registry, run_relay
 from tests.support.envelopes import make_rest_client
+from tests.support.live import operations
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -40,11 +40,11 @@ def slow_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def slow_pull(image: str) -> dict[str, Any]:
-    return working.make_ensemble("sleep 600", image=image, ports=PORTS)
+    return operations.make_ensemble("sleep 600", image=image, ports=PORTS)
 
 
 def slow_script() -> dict[str, Any]:
-    tree = working.make_ensemble("sleep 600", executor="process", provision=["slow"])
+    tree = operations.make_ensemble("sleep 600", executor="process", provision=["slow"])
     return tree | {"scripts": {"slow": "#!/bin/sh\nsleep 600\n"}}
 
 
@@ -59,8 +59,8 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
     assert resources["free"] == resources["onboarded"]
     assert held(site) == 0
     for deployment in deployments:
-        assert working.list_containers(deployment) == []
-        wait_for(partial(working.no_network, site, deployment), what=f"no network of {deployment}")
+        assert operations.list_containers(deployment) == []
+        wait_for(partial(operations.no_network, site, deployment), what=f"no network of {deployment}")
     # Now and then the worker makes a sandbox only to see that it can: that one is no deployment's.
     folders = (site.home / "work" / "process").glob("*/*")
     assert [folder for folder in folders if folder.parent.name != "probe"] == []
@@ -68,56 +68,58 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
 
 def starting(site: Site, deployment: str) -> bool:
     """Say whether a worker is at the start of the deployment's allocation."""
-    shown = working.get_deployment_info(site, deployment)
+    shown = operations.get_deployment_info(site, deployment)
     assert shown["Status"] in {"Preparing", "Committing", "Provisioning"}, shown
     return any(item["progress"] for item in shown["Allocations"])
 
 
 def test_shutdown_before_placement_leaves_no_allocation(live: Site) -> None:
-    with working.pause_process(live, "worker"):
-        deployment = working.deploy(live, working.make_ensemble("sleep 600", ports=PORTS))
-        working.call(live, "shutdown", ID=deployment)
-        assert working.get_deployment_info(live, deployment)["Status"] == "Preparing"
-    assert working.wait_for_status(live, deployment, "Completed")["Allocations"] == []
+    with operations.pause_process(live, "worker"):
+        deployment = operations.deploy(live, operations.make_ensemble("sleep 600", ports=PORTS))
+        operations.call(live, "shutdown", ID=deployment)
+        assert operations.get_deployment_info(live, deployment)["Status"] == "Preparing"
+    assert operations.wait_for_status(live, deployment, "Completed")["Allocations"] == []
     nothing_is_left(live, deployment)
 
 
 def test_shutdown_while_provisioning_frees_all_resources(live: Site, slow_image: str) -> None:
-    both = [working.deploy(live, tree) for tree in (slow_pull(slow_image), slow_script())]
+    both = [operations.deploy(live, tree) for tree in (slow_pull(slow_image), slow_script())]
     for deployment in both:
         wait_for(partial(starting, live, deployment), what="the start")
     assert held(live) == 1
-    working.shut_down(live, *both)
+    operations.shut_down(live, *both)
     for deployment in both:
-        assert working.get_only_allocation(live, deployment)["status"] == "terminated"
+        assert operations.get_only_allocation(live, deployment)["status"] == "terminated"
     nothing_is_left(live, *both)
 
 
 def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, slow_image: str) -> None:
-    both = [working.deploy(live, tree, DeadlineSeconds=12) for tree in (slow_pull(slow_image), slow_script())]
+    both = [
+        operations.deploy(live, tree, DeadlineSeconds=12) for tree in (slow_pull(slow_image), slow_script())
+    ]
     for deployment in both:
-        shown = working.wait_for_status(live, deployment, "Failed")
+        shown = operations.wait_for_status(live, deployment, "Failed")
         assert shown["Reason"].startswith("the deadline passed while Provisioning: waited for here.one (")
     nothing_is_left(live, *both)
 
 
 def test_slow_starts_do_not_delay_a_quick_start_or_a_shutdown(live: Site, slow_image: str) -> None:
-    slow = [working.deploy(live, slow_pull(slow_image)) for _ in range(17)]
+    slow = [operations.deploy(live, slow_pull(slow_image)) for _ in range(17)]
     for deployment in slow:
         wait_for(partial(starting, live, deployment), what="the pull")
-    quick = working.deploy(live, working.make_ensemble("true", kind="task", executor="process"))
-    working.wait_for_status(live, quick, "Completed")
-    working.shut_down(live, *slow)
+    quick = operations.deploy(live, operations.make_ensemble("true", kind="task", executor="process"))
+    operations.wait_for_status(live, quick, "Completed")
+    operations.shut_down(live, *slow)
     nothing_is_left(live, *slow)
 
 
 def test_shutdown_while_running_frees_all_resources(live: Site) -> None:
     both = [
-        working.deploy(live, working.make_ensemble("sleep 600", ports=PORTS)),
-        working.deploy(live, working.make_ensemble("sleep 600", executor="process")),
+        operations.deploy(live, operations.make_ensemble("sleep 600", ports=PORTS)),
+        operations.deploy(live, operations.make_ensemble("sleep 600", executor="process")),
     ]
     for deployment in both:
-        working.wait_for_status(live, deployment, "Running")
+        operations.wait_for_status(live, deployment, "Running")
     assert held(live) == 1
-    working.shut_down(live, *both)
+    operations.shut_down(live, *both)
     nothing_is_left(live, *both)

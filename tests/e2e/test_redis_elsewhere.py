@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.e2e.working import deploy, make_ensemble, onboard_when_free, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, wait_for_status
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import IMAGE, wait_for_built_image
 from tests.integration.docker_registry import Registry, run_registry
+from tests.support.live.operations import IMAGE, wait_for_built_image
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e import working
+from tests.support.live import operations
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -31,7 +31,7 @@ class Project:
 
     def deploy(self, step: str, *more: str) -> tuple[int, str, str]:
         """Deploy a version whose build runs `step`; return the exit code, the id, and what the command has said."""
-        (self.folder / "Dockerfile").write_text(f"FROM {working.IMAGE}\nRUN {step}\n")
+        (self.folder / "Dockerfile").write_text(f"FROM {operations.IMAGE}\nRUN {step}\n")
         done = self.site.cli(
             "deploy", "-f", str(self.folder / "compose.yaml"), "--replace", *more, check=False
         )
@@ -50,25 +50,25 @@ def project(site: Site, tmp_path: Path) -> Project:
 
 def test_only_a_version_that_builds_takes_over_the_ports_and_volumes(site: Site, project: Project) -> None:
     _, old, _ = project.deploy("echo one > /version", "--wait")
-    container, ports = working.list_containers(old), working.get_only_allocation(site, old)["ports"]
+    container, ports = operations.list_containers(old), operations.get_only_allocation(site, old)["ports"]
 
     code, _, said = project.deploy("echo a typing mistake; false", "--wait")
     assert (code, "a typing mistake" in said, f"({old[:8]}) keeps running" in said) == (1, True, True)
     assert "has not replaced it" in site.cli("show", project.name).stdout
-    assert working.list_containers(old) == container
+    assert operations.list_containers(old) == container
 
     code, new, _ = project.deploy("echo two > /version", "--wait")
-    assert (code, working.get_only_allocation(site, new)["ports"]) == (0, ports)
+    assert (code, operations.get_only_allocation(site, new)["ports"]) == (0, ports)
     assert (project.read("/named/log"), project.read("/unnamed/log")) == (
         ["one", "stop", "two"],
         ["one", "two"],
     )
-    wait_for(lambda: not working.list_containers(old), what="the removal of the former container")
+    wait_for(lambda: not operations.list_containers(old), what="the removal of the former container")
 
     site.cli("stop", project.name, "--wait")
     site.cli("start", old, "--wait")
     assert project.read("/unnamed/log") == ["one", "two", "one"]
-    working.shut_down(site, old)
+    operations.shut_down(site, old)
 
 
 def test_the_old_version_serves_while_the_new_one_builds_and_a_third_takes_over(
@@ -84,12 +84,12 @@ def test_the_old_version_serves_while_the_new_one_builds_and_a_third_takes_over(
     assert "waits for the preparation of" in site.cli("plan", second).stdout
     assert site.cli("logs", project.name, "--tail", "1").stdout.split() == ["one"]
 
-    pid = working.kill_process(site, worker := working.get_node_worker(site))
-    working.wait_for_replacement(site, worker, pid)
+    pid = operations.kill_process(site, worker := operations.get_node_worker(site))
+    operations.wait_for_replacement(site, worker, pid)
     code, third, _ = project.deploy("echo three > /version", "--wait")
     assert (code, project.read("/named/log")) == (0, ["one", "stop", "three"])
-    assert [working.get_deployment_info(site, key)["Outcome"] for key in (old, second)] == [
+    assert [operations.get_deployment_info(site, key)["Outcome"] for key in (old, second)] == [
         "stopped",
         "cancelled",
     ]
-    working.shut_down(site, third)
+    operations.shut_down(site, third)

@@ -9,8 +9,14 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
-from tests.e2e.working import IMAGE, remove_all_work, shut_down, wait_for_built_image, wait_for_status
 from tests.support.git_server import run_git, serve_repositories
+from tests.support.live.operations import (
+    IMAGE,
+    remove_all_work,
+    shut_down,
+    wait_for_built_image,
+    wait_for_status,
+)
 from tests.support.require import require
 from tests.support.site import Site
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.engine import connect_to_engine
+from tests.support.live.operations import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 

@@ -9,7 +9,7 @@ import docker
 import httpx
 import pytest
 
-from tests.e2e.working import deploy, get_deployment_info, make_ensemble, onboard_when_free
+from tests.support.live.operations import deploy, get_deployment_info, make_ensemble, onboard_when_free
 from tests.support.rootless import run_rootless_engine
 from tests.support.services import wait_for
 from tests.support.site import running_site

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import IMAGE, list_containers, wait_for_status
-from tests.support.pseudo import TerminalProcess
+from tests.support.live.operations import IMAGE, list_containers, wait_for_status
+from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site

@@ -14,8 +14,14 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.e2e.test_secrets_browser import check_page_layout
-from tests.e2e.working import IMAGE, kill_process, onboard_when_free, query_column, wait_for_replacement
 from tests.support.examples import is_soak
+from tests.support.live.operations import (
+    IMAGE,
+    kill_process,
+    onboard_when_free,
+    query_column,
+    wait_for_replacement,
+)
 from tests.support.require import require
 from tests.support.rotation import choose_cases
 from tests.support.services import wait_for

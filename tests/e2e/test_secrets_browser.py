@@ -8,7 +8,7 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import IMAGE
+from tests.support.live.operations import IMAGE
 from tests.support.require import require
 
 VALUE = "s3cr3t-of-the-browser"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.working import (
+from tests.support.live.operations import (
     deploy,
     get_deployment_info,
     get_only_allocation,

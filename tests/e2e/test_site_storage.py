@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import IMAGE, get_node_worker, kill_process, onboard_when_free
 from tests.support.backups import S3_KEYS, serve_s3_bucket
+from tests.support.live.operations import IMAGE, get_node_worker, kill_process, onboard_when_free
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

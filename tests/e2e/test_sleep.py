@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.e2e.test_forward import forward_port
-from tests.e2e.working import (
+from tests.support.live.operations import (
     IMAGE,
     call,
     deploy,

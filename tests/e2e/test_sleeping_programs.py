@@ -21,7 +21,11 @@ from tests.e2e.test_sleep import (
     run_quick_sleep_sites,
     wait_until_asleep,
 )
-from tests.e2e.working import (
+from tests.support.apps.editors import CODE_SERVER, JUPYTERLAB
+from tests.support.apps.installed import GGUF_FILE
+from tests.support.apps.models import LLAMA_CPP
+from tests.support.apps.uses import Editor, mark_unless_in_rotation
+from tests.support.live.operations import (
     call,
     deploy,
     get_deployment_info,
@@ -31,10 +35,6 @@ from tests.e2e.working import (
     shut_down,
     wait_for_status,
 )
-from tests.support.apps.editors import CODE_SERVER, JUPYTERLAB
-from tests.support.apps.installed import GGUF_FILE
-from tests.support.apps.models import LLAMA_CPP
-from tests.support.apps.uses import Editor, mark_unless_in_rotation
 from tests.support.services import wait_for
 from tests.support.site import running_site
 

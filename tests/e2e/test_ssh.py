@@ -19,7 +19,7 @@ import pytest
 
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
-from tests.e2e.working import deploy, make_ensemble, query_column, shut_down, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, query_column, shut_down, wait_for_status
 from tests.support.programs import build_image
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for

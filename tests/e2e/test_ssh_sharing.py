@@ -22,7 +22,7 @@ from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from tests.e2e.test_sleep import QUICK_SLEEP_TIMERS, wait_until_asleep
 from tests.e2e.test_ssh import SERVER, STAYS, Computer, check_commands, is_listening
-from tests.e2e.working import (
+from tests.support.live.operations import (
     call,
     deploy,
     make_ensemble,

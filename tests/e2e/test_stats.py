@@ -13,7 +13,14 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.working import IMAGE, deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.live.operations import (
+    IMAGE,
+    deploy,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

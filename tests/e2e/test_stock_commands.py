@@ -14,11 +14,11 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import TIMEOUT_MS, Visitor, open_window, run_chromium
-from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
-from tests.support.pseudo import TerminalProcess
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.plain_django_site import PASSWORD, DjangoCommands, stop_afterwards
+from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
-from tests.support.stock import PASSWORD, DjangoCommands, stop_afterwards
 
 pytestmark = pytest.mark.timeout(900)
 LINES = (

@@ -26,7 +26,7 @@ from tests.e2e.test_exec import (
     run_exec_with_pipes,
     start_exec_on_terminal,
 )
-from tests.e2e.working import (
+from tests.support.live.operations import (
     deploy,
     get_deployment_info,
     get_only_allocation,

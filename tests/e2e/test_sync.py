@@ -11,7 +11,7 @@ import pytest
 
 from tests.e2e.test_other_systems import run_as_on_macos
 from tests.e2e.test_ssh import STAYS, Computer
-from tests.e2e.working import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.operations import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.services import wait_for
 
 MIB = 1 << 20

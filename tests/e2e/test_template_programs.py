@@ -10,11 +10,11 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, run_chromium, wait_for_deployment_page
-from tests.e2e.working import onboard_when_free, shut_down, wait_for_status
 from tests.support.apps.editors import CODE_SERVER
 from tests.support.apps.models import OLLAMA, OPEN_WEBUI
 from tests.support.apps.science import PYTORCH
 from tests.support.apps.uses import QUESTION, Chat, Editor, mark_unless_in_rotation
+from tests.support.live.operations import onboard_when_free, shut_down, wait_for_status
 from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(1800)

@@ -12,10 +12,10 @@ import pytest
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import FOLDER, render_template
-from tests.e2e.working import get_deployment_info, onboard_when_free, remove_all_work
 from tests.support.apps.image import Image
 from tests.support.apps.uses import PASSWORD, USES, USES_PER_RELEASE, Use
 from tests.support.engine import connect_to_engine
+from tests.support.live.operations import get_deployment_info, onboard_when_free, remove_all_work
 from tests.support.programs import PATIENCE_S
 from tests.support.require import require
 from tests.support.rotation import rotate

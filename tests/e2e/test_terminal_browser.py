@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, open_tab, open_window
-from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.site import Site
 
 SIZE = "window.dmsTerminal.size()"

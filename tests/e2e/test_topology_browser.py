@@ -27,7 +27,7 @@ MAKE = """
 import json, sys
 from django.utils import timezone
 from node.models import NetworkHost
-from tests.unit.node.host_seen import create_known_sites, make_fake_host
+from tests.support.node.fake_p2p_host import create_known_sites, make_fake_host
 later = timezone.now() + timezone.timedelta(hours=1)
 NetworkHost.objects.update_or_create(pk=1, defaults={"state": "up", "beat_at": later})
 sys.stdout.write("SEEN" + json.dumps(make_fake_host(create_known_sites(300)).answers))

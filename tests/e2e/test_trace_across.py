@@ -9,7 +9,8 @@ from dataclasses import dataclass
 import pytest
 import redis
 
-from tests.e2e.working import (
+from tests.support.collector import Collector, Span, run_collector
+from tests.support.live.operations import (
     PATIENCE_S,
     deploy,
     make_ensemble,
@@ -19,7 +20,6 @@ from tests.e2e.working import (
     shut_down,
     wait_for_status,
 )
-from tests.support.collector import Collector, Span, run_collector
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

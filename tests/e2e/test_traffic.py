@@ -11,8 +11,8 @@ from contextlib import closing
 import httpx
 import pytest
 
-from tests.e2e import working
 from tests.integration.docker_rig import machine_image
+from tests.support.live import operations
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
@@ -39,14 +39,14 @@ def live() -> Iterator[Site]:
 
 def public(site: Site, deployment: str) -> int:
     """Return the port of the host that leads to the deployment's first published one."""
-    rows = working.get_deployment_info(site, deployment)["Allocations"]
+    rows = operations.get_deployment_info(site, deployment)["Allocations"]
     return int(next(port["public"] for row in rows for port in row["ports"]))
 
 
 def test_dynamic_port_reaches_the_server(live: Site) -> None:
     text = (ROOT / "examples" / "web-and-client.yaml").read_text()
-    deployment = str(working.call(live, "new", Ensemble=text)["EnsembleID"])
-    working.wait_for_status(live, deployment, "Running")
+    deployment = str(operations.call(live, "new", Ensemble=text)["EnsembleID"])
+    operations.wait_for_status(live, deployment, "Running")
     url = f"http://127.0.0.1:{public(live, deployment)}/"
 
     def answer() -> str:
@@ -56,7 +56,7 @@ def test_dynamic_port_reaches_the_server(live: Site) -> None:
             return ""
 
     assert wait_for(answer, what=url) == "hello from the server\n"
-    working.shut_down(live, deployment)
+    operations.shut_down(live, deployment)
     assert answer() == ""
 
 
@@ -65,29 +65,29 @@ def test_port_taken_on_the_host_is_refused_with_its_number(live: Site) -> None:
         port = find_free_port()
         taken.bind(("0.0.0.0", port))
         taken.listen()
-        tree = working.make_ensemble("sleep 600", ports=[{"public": port, "private": 80}])
-        shown = working.wait_for_status(live, working.deploy(live, tree), "Failed")
+        tree = operations.make_ensemble("sleep 600", ports=[{"public": port, "private": 80}])
+        shown = operations.wait_for_status(live, operations.deploy(live, tree), "Failed")
         assert shown["Allocations"] == []
         assert "not placed" in shown["Reason"] and str(port) in shown["Reason"]
         assert any(str(port) in reason["message"] for reason in shown["Reasons"])
-    again = working.deploy(live, tree)
-    working.wait_for_status(live, again, "Running")
+    again = operations.deploy(live, tree)
+    operations.wait_for_status(live, again, "Running")
     assert public(live, again) == port
-    refused = working.wait_for_status(live, working.deploy(live, tree), "Failed")
+    refused = operations.wait_for_status(live, operations.deploy(live, tree), "Failed")
     assert str(port) in refused["Reason"]
-    working.shut_down(live, again)
+    operations.shut_down(live, again)
 
 
 def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_image: str) -> None:  # noqa: F811
     port = find_free_port(socket.SOCK_DGRAM)
     for wanted in (port, 0):
-        tree = working.make_ensemble(
+        tree = operations.make_ensemble(
             ["python3", "-c", UDP_ECHO],
             image=machine_image,
             ports=[{"public": wanted, "private": 9000, "protocol": "udp"}],
         )
-        deployment = working.deploy(live, tree)
-        shown = working.wait_for_status(live, deployment, "Running")
+        deployment = operations.deploy(live, tree)
+        shown = operations.wait_for_status(live, deployment, "Running")
         number = public(live, deployment)
         assert number == wanted or not wanted, shown
 
@@ -101,14 +101,14 @@ def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_i
                     return False
 
         wait_for(echoed, what=f"the echo from port {number}")
-        working.shut_down(live, deployment)
+        operations.shut_down(live, deployment)
 
 
 def test_a_followed_log_shows_lines_as_they_come_and_ends_with_the_task(live: Site) -> None:
     command = "echo first; while ! [ -e /tmp/go ]; do sleep 0.1; done; echo last"
-    deployment = working.deploy(live, working.make_ensemble(command, kind="task"))
+    deployment = operations.deploy(live, operations.make_ensemble(command, kind="task"))
     # Follows from before the start on.
-    wait_for(lambda: working.get_deployment_info(live, deployment)["Allocations"], what="the allocation")
+    wait_for(lambda: operations.get_deployment_info(live, deployment)["Allocations"], what="the allocation")
     follower = subprocess.Popen(
         [str(ROOT / "dms"), "logs", deployment, "--follow"],
         env={**os.environ, "DMS_HOME": str(live.home)},
@@ -118,21 +118,21 @@ def test_a_followed_log_shows_lines_as_they_come_and_ends_with_the_task(live: Si
     assert follower.stdout is not None
     with follower:
         assert follower.stdout.readline() == "first\n"
-        working.wait_for_status(live, deployment, "Running")
-        (container,) = working.list_containers(deployment)
+        operations.wait_for_status(live, deployment, "Running")
+        (container,) = operations.list_containers(deployment)
         subprocess.run(["docker", "exec", container, "touch", "/tmp/go"], check=True)
         assert follower.stdout.readline() == "last\n"
         assert follower.stdout.read() == ""
         assert follower.wait(30) == 0
-    working.wait_for_status(live, deployment, "Completed")
+    operations.wait_for_status(live, deployment, "Completed")
     assert live.cli("logs", deployment).stdout == "first\nlast\n"
     assert live.cli("logs", deployment, "--follow").stdout == "first\nlast\n"
 
 
 def test_workload_that_exceeds_its_disk_limit_is_stopped_with_that_reason(live: Site) -> None:
     command = "dd if=/dev/zero of=/tmp/much bs=1M count=96; sleep 600"
-    deployment = working.deploy(live, working.make_ensemble(command, disk="64MiB"))
-    (row,) = working.wait_for_status(live, deployment, "Failed")["Allocations"]
+    deployment = operations.deploy(live, operations.make_ensemble(command, disk="64MiB"))
+    (row,) = operations.wait_for_status(live, deployment, "Failed")["Allocations"]
     assert (row["status"], row["reason"]) == ("failed", "disk_limit")
     assert "its limit is 64 MiB" in row["detail"]
-    assert working.list_containers(deployment) == []
+    assert operations.list_containers(deployment) == []

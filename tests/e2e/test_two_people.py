@@ -20,8 +20,8 @@ from websockets.typing import Origin
 
 from tests.e2e.browser import log_in, open_window
 from tests.e2e.conftest import QUICK_TIMERS
-from tests.e2e.working import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.engine import connect_to_engine
+from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

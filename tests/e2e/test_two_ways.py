@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e import working
+from tests.support.live import operations
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -34,7 +34,7 @@ def sites() -> Iterator[tuple[Site, Site]]:
 @contextmanager
 def silent(site: Site, name: str) -> Iterator[None]:
     """Let one of the site's processes do nothing for a while: it accepts, and never answers."""
-    with working.pause_process(site, name):
+    with operations.pause_process(site, name):
         yield
 
 

@@ -18,10 +18,10 @@ import httpx
 import pytest
 import yaml
 
-from tests.e2e.working import onboard_when_free
 from tests.support import shop_images
 from tests.support.engine import connect_to_engine
 from tests.support.examples import is_soak
+from tests.support.live.operations import onboard_when_free
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.shop_images import BASE, DATABASE, POSTGRES

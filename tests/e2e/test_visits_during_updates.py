@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.test_forward import forward_port
 from tests.e2e.test_open_elsewhere import sites as sites
-from tests.e2e.working import (
+from tests.support.live.operations import (
     call,
     deploy,
     get_deployment_info,

@@ -12,8 +12,8 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.working import onboard_when_free
 from tests.support import engine, postgres_image
+from tests.support.live.operations import onboard_when_free
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.working import IMAGE
+from tests.support.live.operations import IMAGE
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import (
+from tests.support.live.operations import (
     deploy,
     get_only_allocation,
     make_ensemble,

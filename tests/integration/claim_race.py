@@ -32,7 +32,7 @@ from node.outside import OUTSIDE
 from node.workers.claims import detect_ended_workers
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import wait_for
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.runtime.task_locks import run_exclusively
 
 FORKS = multiprocessing.get_context("fork")
@@ -63,8 +63,8 @@ def ends_well(process: BaseProcess) -> None:
 
 
 def due(node: Node) -> Allocation:
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
@@ -164,7 +164,7 @@ def work_for_one_key_is_repeated_by_the_worker_that_has_it() -> None:
 def main(rounds: int) -> None:
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
-    node = world.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
+    node = factories.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
     try:
         for _ in range(rounds):
             one_of_many_gets_the_claim(node)

@@ -22,16 +22,16 @@ def main():
     from deployments.services.unconfirmed_ends import confirm_ends_on_node
     from dmsweb.database.schema import migrate_if_needed
     from node.outside import OUTSIDE
-    from tests.unit.deployments import world
+    from tests.support.deployments import factories
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
-    nodes = {"first": world.make_node(), "second": world.make_node()}
-    ensemble = world.make_ensemble(
-        {name: world.make_allocation("service") for name in nodes},
+    nodes = {"first": factories.make_node(), "second": factories.make_node()}
+    ensemble = factories.make_ensemble(
+        {name: factories.make_allocation("service") for name in nodes},
         nodes={name: {"allocations": [name], "peer": node.peer_id} for name, node in nodes.items()},
     )
-    deployment = world.submit_ensemble(nodes["first"], world.make_owner(), ensemble)
+    deployment = factories.submit_ensemble(nodes["first"], factories.make_owner(), ensemble)
     deployment_advance(deployment.pk)
     assert deployment.instances.update(reason=Cause.UNCONFIRMED) == 2
     Deployment.objects.update(status=COMPLETED, outcome=Outcome.UNCONFIRMED)

@@ -49,11 +49,11 @@ def take_over_together(node: Any, owner: Any, service: dict[str, Any]) -> None:
 
     from deployments.engine.advance import deployment_advance
     from deployments.models import Allocation, Deployment
-    from tests.unit.deployments import world
+    from tests.support.deployments import factories
 
     keys: list[str] = []
     for _ in range(3):
-        made = world.submit_ensemble(node, owner, world.make_ensemble({"one": service}))
+        made = factories.submit_ensemble(node, owner, factories.make_ensemble({"one": service}))
         Deployment.objects.filter(pk=made.pk).update(predecessors=keys)
         deployment_advance(made.pk)
         keys.append(made.pk)
@@ -64,7 +64,7 @@ def take_over_together(node: Any, owner: Any, service: dict[str, Any]) -> None:
     )
     for key in reversed(keys):
         shut_down_and_advance(key)
-        world.report_ended(Allocation.objects.get(deployment=key), "stopped", None)
+        factories.report_ended(Allocation.objects.get(deployment=key), "stopped", None)
         assert deployment_advance(key) == "Completed"
 
 
@@ -75,21 +75,21 @@ def main(rounds: int) -> None:
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE
-    from tests.unit.deployments import world
+    from tests.support.deployments import factories
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None  # what others use of this machine is no part of this
     sys.setswitchinterval(1e-5)
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.make_allocation("service", resources=small)
+    one = factories.make_allocation("service", resources=small)
     for number in range(rounds):
         take_over_together(node, owner, one)
-        tree = world.make_ensemble({f"a{index}": one for index in range(ALLOCATIONS)})
-        deployment = world.submit_ensemble(node, owner, tree).pk
+        tree = factories.make_ensemble({f"a{index}": one for index in range(ALLOCATIONS)})
+        deployment = factories.submit_ensemble(node, owner, tree).pk
         deployment_advance(deployment)
         rows = list(Deployment.objects.get(pk=deployment).allocations.all())
-        starts = [partial(world.started, row) for row in rows]
+        starts = [partial(factories.started, row) for row in rows]
         if number % 2:
             crowd([*starts, partial(shut_down_and_advance, deployment)], deployment)
         else:
@@ -97,7 +97,7 @@ def main(rounds: int) -> None:
             assert Deployment.objects.get(pk=deployment).status == "Running"
             assert shown(deployment) == {"running"}
             shut_down_and_advance(deployment)
-        crowd([partial(world.report_ended, row, "stopped", None) for row in rows], deployment)
+        crowd([partial(factories.report_ended, row, "stopped", None) for row in rows], deployment)
         assert Deployment.objects.get(pk=deployment).status == "Completed"
         assert shown(deployment) == {"terminated"}
         assert not Reservation.objects.filter(deployment_id=deployment).exists()

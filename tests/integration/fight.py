@@ -67,7 +67,7 @@ class Fight:
 
     def __init__(self) -> None:
         from node.models import Onboarding
-        from tests.unit.node.machines import make_node
+        from tests.support.node.hardware import make_node
 
         self.node = make_node("arena")
         Onboarding.objects.filter(node=self.node).update(

@@ -12,9 +12,16 @@ import pytest
 
 from node.firewall.rules.egress import Egress, Reach
 from tests.integration.docker_rig import Rig
+from tests.support.engine_machines import (
+    BEYOND,
+    INTERNET,
+    INTERNET_NAME,
+    Machine,
+    MachineNetwork,
+    create_machines,
+)
 from tests.support.namespaces import MOCK_PORT, Mock
 from tests.support.require import require
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, Machine, MachineNetwork, create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.firewall import rules
 

@@ -26,22 +26,22 @@ def main(rounds: int) -> None:
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE
-    from tests.unit.deployments import world
+    from tests.support.deployments import factories
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
     sys.setswitchinterval(1e-5)
-    node = world.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
+    node = factories.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
     resources = {"cpu": {"cores": 1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    tree = world.make_ensemble({"one": world.make_allocation(resources=resources)})
+    tree = factories.make_ensemble({"one": factories.make_allocation(resources=resources)})
     for number in range(rounds):
-        owner = world.make_owner(f"owner{number}")
+        owner = factories.make_owner(f"owner{number}")
         set_quota(owner, {"cpu_centicores": ALLOWED * 100})
         let_in: list[str] = []
 
         def submit() -> None:
             try:
-                let_in.append(world.submit_ensemble(node, owner, tree).pk)  # noqa: B023 - done before the next round
+                let_in.append(factories.submit_ensemble(node, owner, tree).pk)  # noqa: B023 - done before the next round
             except Refusal as refusal:
                 assert refusal.code == "quota_exceeded", refusal
 

@@ -35,13 +35,13 @@ def main() -> None:
     from node.machine.services import ledger
     from node.models import Reservation
     from node.outside import OUTSIDE
-    from tests.unit.deployments import world
-    from tests.unit.deployments.played_orchestrator import FakeOrchestrator
-    from tests.unit.deployments.updating import make_service, make_service_ensemble
+    from tests.support.deployments import factories
+    from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+    from tests.support.deployments.updates import make_service, make_service_ensemble
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
-    node = world.make_node()
+    node = factories.make_node()
 
     def against_a_commit(name: str, work: Callable[[], object]) -> None:
         Reservation.objects.update(expires_at=timezone.now())
@@ -57,15 +57,17 @@ def main() -> None:
 
         run_in_threads([commit, lambda: held.wait(30) and work()])
 
-    site = FakeOrchestrator(world.make_owner("orchestrator"), node, make_service_ensemble(web=make_service()))
+    site = FakeOrchestrator(
+        factories.make_owner("orchestrator"), node, make_service_ensemble(web=make_service())
+    )
     site.hold("web")
     site.bid(2, "web")
     site.wishes.clear()
     against_a_commit("first", site.wish("hold", "web", number=2).send)
     assert site.row("web", 2).status == "pending"
 
-    row = world.submit_ensemble(
-        node, world.make_owner(), make_service_ensemble(a=make_service(), b=make_service())
+    row = factories.submit_ensemble(
+        node, factories.make_owner(), make_service_ensemble(a=make_service(), b=make_service())
     )
     deployment_advance(row.pk)
     # One instance of the round has not been committed, so the engine discards the round and begins another.

@@ -23,12 +23,12 @@ def main():
     from dmsweb.accounts.services import create_user
     from dmsweb.database.schema import migrate_if_needed
     from node.outside import OUTSIDE
-    from tests.unit.deployments import world
+    from tests.support.deployments import factories
     from tests.unit.deployments.lifecycle.nodes.test_giving_up import mark_lost, remove_node, start_on_node
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None
-    host, worker = world.make_node(), world.make_node()
+    host, worker = factories.make_node(), factories.make_node()
     os.environ["DMS_NODE_ID"] = str(host.pk)
     admin = ensure_user_identity(create_user("root", admin=True))
     handle_node_heartbeat(worker, timezone.now(), starting=True)

@@ -14,7 +14,7 @@ import docker
 import pytest
 import yaml
 
-from tests.support.remains import list_routers
+from tests.support.leftovers import list_routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR

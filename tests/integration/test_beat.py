@@ -24,8 +24,8 @@ from capabilities.config.numbers import NUMBERS
 from node.models import Node, PeriodicTask
 from node.periodic.lease import KEY, read_beat_lease_holder
 from node.wake import format_node_queue
+from tests.support.node.hardware import make_node
 from tests.support.services import run_redis
-from tests.unit.node.machines import make_node
 from workers.runtime import beat
 from workers.runtime.periodic import PAUSE_HEADER
 from workers.runtime.schedule import EACH_NODE, every

@@ -20,12 +20,12 @@ from docker import DockerClient
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
-from tests.e2e import working
 from tests.integration.docker_registry import run_relay
 from tests.support.hanging_registry import HangingRegistry, run_hanging_registry
-from tests.support.migrated import copy_into_home
+from tests.support.live import operations
+from tests.support.migrated_databases import copy_into_home
+from tests.support.plain_django_site import DjangoCommands, stop_afterwards
 from tests.support.services import wait_for
-from tests.support.stock import DjangoCommands, stop_afterwards
 from workers.images.access import OWNER
 from workers.images.building.steps import compute_owner_label
 
@@ -49,7 +49,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
         made.manage("migrate")
         made.superuser()
         made.says(made.start("uvicorn dmsweb.asgi:application --port 0"), "Uvicorn running")
-        working.onboard_when_free(made.site)
+        operations.onboard_when_free(made.site)
         yield made
         for (did,) in sql(made, "SELECT did FROM capabilities_identity"):
             for image in docker_client.images.list(filters={"label": f"{OWNER}={compute_owner_label(did)}"}):
@@ -60,7 +60,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 @pytest.fixture(autouse=True)
 def clean(stock: DjangoCommands) -> Iterator[None]:
     yield
-    working.remove_all_work(stock.site)
+    operations.remove_all_work(stock.site)
     for worker in stock.started[1:]:
         worker.terminate()
         worker.wait(WAIT_S)
@@ -120,8 +120,8 @@ def shows(stock: DjangoCommands, deployment: str, progress: str) -> None:
 def copying(stock: DjangoCommands) -> str:
     """Deploy a task, and wait until its results are being copied."""
     command = f"head -c {RESULT_BYTES} /dev/zero > /tmp/out"
-    key = working.deploy(
-        stock.site, working.make_ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
+    key = operations.deploy(
+        stock.site, operations.make_ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
     )
     shows(stock, key, "storing its results")
     return key
@@ -145,7 +145,7 @@ def wait_until_copy_hangs(stock, deployment):
 
 
 def completed_with_results(stock: DjangoCommands, deployment: str) -> None:
-    working.wait_for_status(stock.site, deployment, "Completed")
+    operations.wait_for_status(stock.site, deployment, "Completed")
     ((name, size),) = results(stock, deployment).items()
     assert name == "results.tar" and size > RESULT_BYTES
     assert rows(stock, deployment, "status, attempt") == [("completed", 1)]
@@ -155,11 +155,11 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
     stock: DjangoCommands, registry: HangingRegistry, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     site, mark = stock.site, secrets.token_hex(8)
-    (tmp_path / "Dockerfile").write_text(f"FROM {working.IMAGE}\nRUN {UNTIL_TOLD} # {mark}\n")
-    built = working.make_ensemble("true", kind="task", image="mine:1")
+    (tmp_path / "Dockerfile").write_text(f"FROM {operations.IMAGE}\nRUN {UNTIL_TOLD} # {mark}\n")
+    built = operations.make_ensemble("true", kind="task", image="mine:1")
     built["allocations"]["one"]["execution"]["build"] = "."
     (tmp_path / "built.yaml").write_text(json.dumps(built))
-    slow = working.make_ensemble(f"trap 'echo asked' TERM; {UNTIL_TOLD}")
+    slow = operations.make_ensemble(f"trap 'echo asked' TERM; {UNTIL_TOLD}")
     slow["allocations"]["one"]["execution"]["stop_grace_period"] = "10m"
 
     def builders() -> list[Any]:
@@ -168,11 +168,11 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
 
     with run_relay(ENGINE, bytes_per_s=1 << 19) as narrow:
         first = start(stock, engine=narrow.host)
-        stopping = working.deploy(site, slow)
-        working.wait_for_status(site, stopping, "Running")
-        (service,) = map(docker_client.containers.get, working.list_containers(stopping))
-        working.call(site, "shutdown", ID=stopping)
-        pulling = working.deploy(site, working.make_ensemble("true", kind="task", image=registry.image))
+        stopping = operations.deploy(site, slow)
+        operations.wait_for_status(site, stopping, "Running")
+        (service,) = map(docker_client.containers.get, operations.list_containers(stopping))
+        operations.call(site, "shutdown", ID=stopping)
+        pulling = operations.deploy(site, operations.make_ensemble("true", kind="task", image=registry.image))
         building = site.json("deploy", "-f", str(tmp_path / "built.yaml"))["id"]
         assert registry.hangs.wait(WAIT_S)
         wait_for(
@@ -201,7 +201,7 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
         container.exec_run(["touch", "/tmp/go"])
     completed_with_results(stock, storing)
     for key, status in {pulling: "completed", building: "completed", stopping: "terminated"}.items():
-        working.wait_for_status(site, key, "Completed")
+        operations.wait_for_status(site, key, "Completed")
         assert rows(stock, key, "status, attempt, exit_code") == [(status, 1, 0)]
 
 
@@ -222,7 +222,9 @@ def test_other_worker_stop_signals_also_interrupt_a_pull(
     stock: DjangoCommands, registry: HangingRegistry, how: str
 ) -> None:
     first = start(stock)
-    pulling = working.deploy(stock.site, working.make_ensemble("true", kind="task", image=registry.image))
+    pulling = operations.deploy(
+        stock.site, operations.make_ensemble("true", kind="task", image=registry.image)
+    )
     assert registry.hangs.wait(WAIT_S)
     if how == "control":
         stock.start("celery -A dmsweb control shutdown")
@@ -233,11 +235,11 @@ def test_other_worker_stop_signals_also_interrupt_a_pull(
     assert rows(stock, pulling, "status, attempt") == [("pending", 1)]
     registry.answers.set()
     start(stock)
-    working.wait_for_status(stock.site, pulling, "Completed")
+    operations.wait_for_status(stock.site, pulling, "Completed")
 
 
 def crowd(image: str, count: int) -> dict[str, Any]:
-    one = working.make_ensemble("true", kind="task", image=image)["allocations"]["one"]
+    one = operations.make_ensemble("true", kind="task", image=image)["allocations"]["one"]
     one["resources"]["cpu"]["cores"], one["resources"]["ram"]["size"] = 0.01, "32MiB"
     many = {f"task{number}": copy.deepcopy(one) for number in range(count)}
     return {"allocations": many, "nodes": {"here": {"allocations": list(many)}}}
@@ -248,11 +250,11 @@ def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
 ) -> None:
     site, other, pulls, at_once = stock.site, "kim", 50, NUMBERS.starts_at_once // 2
     start(stock, "-c 4")
-    service = working.deploy(site, working.make_ensemble("sleep 600"))
-    working.wait_for_status(site, service, "Running")
-    unwanted = working.deploy(site, crowd(registry.image, 1))
+    service = operations.deploy(site, operations.make_ensemble("sleep 600"))
+    operations.wait_for_status(site, service, "Running")
+    unwanted = operations.deploy(site, crowd(registry.image, 1))
     assert registry.hangs.wait(WAIT_S)
-    waiting = working.deploy(site, crowd(registry.image, pulls))
+    waiting = operations.deploy(site, crowd(registry.image, pulls))
 
     def pulling() -> int:
         return len(sql(stock, "SELECT 1 FROM deployments_allocation WHERE progress LIKE 'image%'"))
@@ -262,17 +264,17 @@ def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
         wait_for(lambda: sql(stock, query) > before, timeout_s=WAIT_S, every_s=0.2, what=query)
 
     wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="a full part of the pool")
-    working.shut_down(site, service)
+    operations.shut_down(site, service)
     site.cli("cancel", unwanted, "--wait")
     assert rows(stock, unwanted, "status") == [("terminated",)]
     wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="the next pull in its place")
     goes_on("SELECT last_run_at FROM node_periodictask WHERE name = 'sweep'")
 
     site.cli("user", "add", other)
-    (tmp_path / "small.yaml").write_text(json.dumps(working.make_ensemble("true", kind="task")))
+    (tmp_path / "small.yaml").write_text(json.dumps(operations.make_ensemble("true", kind="task")))
     login = ("--url", site.url, "--token", site.json("user", "token", other)["token"])
     theirs = site.json("deploy", "-f", str(tmp_path / "small.yaml"), *login)["id"]
-    working.wait_for_status(site, theirs, "Completed")
+    operations.wait_for_status(site, theirs, "Completed")
 
     assert pulling() == at_once
     registry.answers.set()

@@ -8,7 +8,7 @@ import pytest
 
 from deployments.models import Allocation
 from node.models import Onboarding
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.free_disk import enforce_free_disk, measure_results
 from workers.storage.files.results import find_results_archive

@@ -14,9 +14,9 @@ from docker import APIClient, DockerClient
 
 from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.turns import SteppedSite, site
 from tests.support import runner as run
 from tests.support.engine import skip_on_podman
+from tests.support.executors.stepped_site import SteppedSite, site
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container

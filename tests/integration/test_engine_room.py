@@ -23,9 +23,9 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support import runner as run
+from tests.support.deployments import factories
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.runner import advancing, reconciliation
@@ -42,7 +42,7 @@ FILL = "for name in 1 2 3; do head -c 900000 /dev/zero > $name; done; echo full;
 @pytest.fixture
 def node() -> Iterator[Node]:
     require("cgroup")
-    made = world.make_node()
+    made = factories.make_node()
     yield made
     executor = registry.get_executors(made.identity.did)["process"]
     for execution in executor.list_executions(made.identity.did):
@@ -52,9 +52,9 @@ def node() -> Iterator[Node]:
 def submit(node: Node, kind: str, *words: str, count: int = 1, **changes: Any) -> Deployment:
     execution = {"execution": {"type": "process", "cmd": list(words)}} | changes
     small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "1MiB"}}
-    one = world.make_allocation(kind, resources=small, **execution)
-    tree = world.make_ensemble({f"a{number}": one for number in range(count)})
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    one = factories.make_allocation(kind, resources=small, **execution)
+    tree = factories.make_ensemble({f"a{number}": one for number in range(count)})
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment
 
@@ -87,12 +87,12 @@ def test_unexpected_start_error_fails_the_allocation_with_its_reason(node: Node)
 
 
 def test_unreadable_deployment_does_not_block_others(node: Node) -> None:
-    broken = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    broken = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     broken.versions.update(ensemble={"V1": {"allocations": 1}})
-    good = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    good = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     run.resume_work(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}

@@ -12,8 +12,8 @@ from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
 from tests.integration.docker_rig import wait_for
 from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig, node, place
+from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
-from tests.support.world import BEYOND, INTERNET_NAME
 from workers.executors.base import ExecutorError
 from workers.network.firewall.firewall import FirewallFindings
 

@@ -16,9 +16,9 @@ from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
 from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, make_dial_command
 from tests.launcher.newer.running import NewerEngine, newer_engine
+from tests.support.engine_machines import create_machines
 from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
-from tests.support.world import create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.firewall.firewall import FirewallFindings
 

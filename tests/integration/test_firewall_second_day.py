@@ -36,9 +36,9 @@ from tests.integration.firewall_rig import (
     place,
 )
 from tests.integration.vm_rig import VmRig
+from tests.support.engine_machines import BEYOND
 from tests.support.namespaces import MOCK_PORT
-from tests.support.world import BEYOND
-from tests.unit.node.machines import make_node
+from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.vm import VmExecutor
 from workers.images.base import REFERENCE

@@ -10,8 +10,8 @@ from docker import DockerClient
 
 from deployments.models import Deployment
 from deployments.rules import states
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.base import ExecutionState
 from workers.executors.docker.rules.container import format_container_name
 from workers.images.base import REFERENCE
@@ -110,12 +110,12 @@ def test_health_gating_applies_to_tasks_and_sandboxes(site: SteppedSite) -> None
     check = {"type": "command", "exec": ["cat", "done"], "interval": "500ms", "start_period": "10m"}
     deployment = site.deploy(
         {
-            "first": world.make_allocation(
+            "first": factories.make_allocation(
                 "task",
                 execution={"type": "process", "cmd": ["sh", "-c", "sleep 2; echo x > done; exec sleep 600"]},
                 healthcheck=check,
             ),
-            "second": world.make_allocation("task", depends_on=["first"]),
+            "second": factories.make_allocation("task", depends_on=["first"]),
         }
     )
     site.until(lambda: get_allocation(deployment, "first").health_detail != "", "a first answer")

@@ -26,7 +26,7 @@ from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.runner.request import get_allocation_executor
@@ -50,10 +50,12 @@ def started(node: Node, executor: str, owner: Identity | None = None) -> Allocat
     if executor == "docker":
         execution |= {"image": REFERENCE}
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.make_allocation(
+    one = factories.make_allocation(
         "task", resources=resources, executor=executor, execution=execution, results=["/work/out"]
     )
-    deployment = world.submit_ensemble(node, owner or world.make_owner(), world.make_ensemble({"one": one}))
+    deployment = factories.submit_ensemble(
+        node, owner or factories.make_owner(), factories.make_ensemble({"one": one})
+    )
     deployment_advance(deployment.pk)
     run.start_allocation(deployment.allocations.get().pk)
     return deployment.allocations.get()
@@ -128,7 +130,7 @@ def test_owner_over_the_limit_keeps_only_the_newest_held_results(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)
-    owner = world.make_owner()
+    owner = factories.make_owner()
     rows = [finished(node, executor, owner) for _ in range(2)]
     run.reconcile_executions(node)
     assert [stays(row) for row in rows] == [False, True]

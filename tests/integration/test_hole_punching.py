@@ -22,9 +22,9 @@ from capabilities.key.rules.keys import KeyType, PrivateKey
 from dmsweb.testbed.shell import build_netns_prefix, run_ip_batch, run_program
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import RunningHost
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import RunningHost
 
 pytestmark = pytest.mark.xdist_group("libp2p")
 PUBLIC = "203.0.113.{}"

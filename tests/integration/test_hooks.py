@@ -13,7 +13,7 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from node.workers.stopping import Interrupted
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.docker.hooks import hook_runner
 from workers.runner import hooks
 from workers.runner.job import InstanceWork

@@ -23,9 +23,9 @@ from docker.errors import DockerException
 from dmsweb.testbed import cleanup
 from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
-from tests.e2e.working import IMAGE, make_ensemble
 from tests.support.backups import S3_KEYS, serve_s3_bucket
 from tests.support.examples import get_search_seed, is_soak
+from tests.support.live.operations import IMAGE, make_ensemble
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed

@@ -16,8 +16,8 @@ from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import record_volume_mount, record_volume_size
 from tests.integration.docker_registry import Registry, push, run_registry, run_relay
 from tests.integration.docker_rig import Rig
+from tests.support.deployments import factories
 from tests.support.engine import get_traits
-from tests.unit.deployments import world
 from workers.images import maintenance
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -37,7 +37,7 @@ def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 
 @pytest.fixture
 def node(db: None) -> Node:
-    made = world.make_node()
+    made = factories.make_node()
     made.executors = {"docker": {"available": True}}
     made.save()
     return made
@@ -56,7 +56,7 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
     def pull(name: str) -> Image:
         reference = f"{store.host}/{name}:1"
         push(docker_client, reference, size=SIZE)
-        asked = request_image_pull(node, world.make_owner(), reference)
+        asked = request_image_pull(node, factories.make_owner(), reference)
         served(node, asked)
         return Image.objects.get(node=node, label=reference)
 
@@ -129,7 +129,7 @@ def test_manually_pulled_or_tagged_images_are_never_deleted(
     named, again = pulled("named"), pulled("again")
     docker_client.images.get(named.image_id).tag(f"{store.host}/mine", "1")
     docker_client.images.pull(again.label)  # the engine says that it is up to date
-    asked = request_image_pull(node, world.make_owner("bob"), hand)
+    asked = request_image_pull(node, factories.make_owner("bob"), hand)
     served(node, asked)
     assert not Image.objects.filter(pk=asked.pk).exists()
     assert maintenance.maintain_images(node, shortfall_bytes=1 << 60) == 0
@@ -150,11 +150,13 @@ def test_image_that_does_not_fit_is_refused_with_a_disk_usage_breakdown(
     reference = f"{store.host}/large:1"
     push(docker_client, reference, size=4 << 20)
     Onboarding.objects.filter(node=node).update(disk_bytes=3 << 20)
-    volume = record_volume_mount(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
+    volume = record_volume_mount(
+        node, owner=factories.make_owner(), folder="f", name="full", now=timezone.now()
+    )
     record_volume_size(volume.pk, 2 << 20, timezone.now())
     # An engine tells the size of a layer only while it is still downloading it.
     with run_relay(store.port, 2 << 20) as slow:
-        asked = request_image_pull(node, world.make_owner("bob"), f"{slow.host}/large:1")
+        asked = request_image_pull(node, factories.make_owner("bob"), f"{slow.host}/large:1")
         served(node, asked)
     assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress

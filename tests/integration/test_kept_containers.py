@@ -35,9 +35,9 @@ from node.machine.services.onboarding import offboard_machine
 from node.models import KeptContainer
 from node.wake import format_node_queue
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.rules.container import format_container_name
@@ -204,8 +204,8 @@ def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service
 
 def crashed(site: SteppedSite, owner: Identity) -> Deployment:
     """Return a deployment whose only service has crashed without a restart policy."""
-    tree = world.make_ensemble({"db": service() | {"failure_recovery": "stay_down"}})
-    deployment = world.submit_ensemble(site.node, owner, tree, name="shop")
+    tree = factories.make_ensemble({"db": service() | {"failure_recovery": "stay_down"}})
+    deployment = factories.submit_ensemble(site.node, owner, tree, name="shop")
     deployment_advance(deployment.pk)
     has_started(site, deployment, 1, times=1)
     site.until(Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING).exists, "Running")
@@ -223,7 +223,7 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
     # Both runs get a network that was made in advance, so the second has another one.
     site.docker.prepare_deployment("earlier")
     site.docker.keep_spare_network(wanted=True)
-    deployment = crashed(site, world.make_owner())
+    deployment = crashed(site, factories.make_owner())
     assert site.docker.list_deployments(did) == []
     site.docker.keep_spare_network(wanted=True)
 
@@ -240,7 +240,7 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
 
 @pytest.mark.django_db(transaction=True)
 def test_kept_container_of_a_crashed_service_is_removed_when_it_expires(site: SteppedSite) -> None:
-    crashed(site, world.make_owner())
+    crashed(site, factories.make_owner())
     (left,) = site.docker.list_executions(site.node.identity.did)
     Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
     run.reconcile_executions(site.node)
@@ -294,7 +294,7 @@ def test_reconciliation_corrects_the_records_of_kept_containers(site: SteppedSit
 def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(site: SteppedSite) -> None:
     deployment = site.deploy({"db": service()})
     has_started(site, deployment, 1, times=1)
-    world.report_ended(get_allocation(deployment, "db"), "completed")
+    factories.report_ended(get_allocation(deployment, "db"), "completed")
     Allocation.objects.update(status="terminated")
     reconciliation.remove_orphaned_executions(site.node)
     wait_for(

@@ -14,10 +14,17 @@ import psutil
 import pytest
 
 from deployments.rules.states import TERMINAL
-from tests.e2e.working import call, deploy, get_process, make_ensemble, query_column, remove_all_work
 from tests.integration.test_across import get_held_resources
 from tests.support.examples import is_soak
 from tests.support.history import find_overlapping_runs, record_runs
+from tests.support.live.operations import (
+    call,
+    deploy,
+    get_process,
+    make_ensemble,
+    query_column,
+    remove_all_work,
+)
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import PATIENT, create_testbed

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.migrated import copy_into_home
+from tests.support.migrated_databases import copy_into_home
 from tests.support.races import run_race
 
 PORTS = {"DMS_PORT_RANGE_FROM": "20000", "DMS_PORT_RANGE_TO": "20003"}

@@ -16,9 +16,9 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
 from tests.support import runner as run
+from tests.support.deployments import factories
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.unit.deployments import world
 from workers.executors import registry
 from workers.images.base import REFERENCE
 from workers.streams.log import reader, storage
@@ -38,7 +38,7 @@ def executor(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def node() -> Iterator[Node]:
-    made = world.make_node()
+    made = factories.make_node()
     yield made
     for executor in registry.get_executors(made.identity.did).values():
         for execution in executor.list_executions(made.identity.did):
@@ -53,8 +53,10 @@ def started(node: Node, executor: str, kind: str, script: str) -> Allocation:
     if executor == "docker":
         execution["image"] = REFERENCE
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    one = world.make_allocation(kind, resources=resources, executor=executor, execution=execution)
-    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble({"one": one}))
+    one = factories.make_allocation(kind, resources=resources, executor=executor, execution=execution)
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": one})
+    )
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     run.start_allocation(row.pk)

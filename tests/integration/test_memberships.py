@@ -22,8 +22,8 @@ from deployments.lifecycle.allocation.rules.names import InstanceNames, NameLayo
 from deployments.spec.ensemble.workload.model import KEEP, Workload
 from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
+from tests.support.engine_machines import INTERNET, INTERNET_NAME, Machine, MachineNetwork, create_machines
 from tests.support.require import require
-from tests.support.world import INTERNET, INTERNET_NAME, Machine, MachineNetwork, create_machines
 from workers.executors.base import NetworkMembership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor

@@ -13,8 +13,8 @@ from django.core.cache import cache
 from django.test import Client
 
 from dmsweb.accounts.services import create_user
+from tests.support.deployments.factories import make_node
 from tests.support.oidc_process import RunningProvider, run_oidc_provider
-from tests.unit.deployments.world import make_node
 
 LOGIN = "/account/oidc/oidc/login/"
 

@@ -34,9 +34,9 @@ from dmsweb.client.files.scan import scan_into_bundle
 from node.models import Volume
 from tests.integration.docker_registry import Registry, push, run_registry
 from tests.integration.docker_rig import wait_for
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.images import maintenance
 from workers.images.access import OWNER
 from workers.images.base import REFERENCE
@@ -66,7 +66,7 @@ def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 
 @pytest.fixture
 def owner(site: SteppedSite, docker_client: DockerClient) -> Iterator[Identity]:
-    site.owner = world.make_owner()
+    site.owner = factories.make_owner()
     yield site.owner
     for execution in site.docker.list_executions(site.node.identity.did):
         site.docker.remove(execution.execution_id)

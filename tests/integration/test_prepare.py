@@ -14,7 +14,7 @@ import pytest
 from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import take_lock, write_json
-from tests.support.migrated import copy_into_home
+from tests.support.migrated_databases import copy_into_home
 
 SCRIPT = """
 import json, sys

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.working import deploy, make_ensemble, onboard_when_free, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, wait_for_status
 from tests.support.require import require
 from tests.support.site import Site, running_site
 

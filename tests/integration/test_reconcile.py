@@ -20,8 +20,8 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support import runner as run
+from tests.support.deployments import factories
 from tests.support.require import require
-from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import ExecutionState
 from workers.runner import reconciliation
@@ -35,7 +35,7 @@ WAIT_S = 30
 @pytest.fixture
 def node() -> Iterator[Node]:
     require("cgroup")
-    made = world.make_node()
+    made = factories.make_node()
     yield made
     executor = registry.get_executors(made.identity.did)["process"]
     for execution in executor.list_executions(made.identity.did):
@@ -47,9 +47,9 @@ def command(*words: str) -> dict[str, Any]:
 
 
 def deploy(node: Node, kind: str, *words: str) -> Allocation:
-    owner = world.make_owner()
-    tree = world.make_ensemble({"one": world.make_allocation(kind, **command(*words))})
-    deployment = world.submit_ensemble(node, owner, tree)
+    owner = factories.make_owner()
+    tree = factories.make_ensemble({"one": factories.make_allocation(kind, **command(*words))})
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 
@@ -124,10 +124,10 @@ def test_execution_without_an_allocation_is_removed(node: Node) -> None:
 
 
 def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node: Node) -> None:
-    service = world.make_allocation("service", **command("sh", "-c", "echo before; sleep 600"))
+    service = factories.make_allocation("service", **command("sh", "-c", "echo before; sleep 600"))
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": service}, nodes=nodes)
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": service}, nodes=nodes)
     )
     run.resume_work(node)
     old = deployment.allocations.get()
@@ -201,10 +201,10 @@ def test_missing_command_fails_with_its_name(node: Node) -> None:
 
 def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
     restart = {"failure_recovery": "one_for_one", "restart": {"max": 1, "backoff": "100ms"}}
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service", **command("sh", "-c", "exit 3"), **restart)}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service", **command("sh", "-c", "exit 3"), **restart)}
     )
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
 

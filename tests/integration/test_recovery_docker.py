@@ -20,7 +20,7 @@ from deployments.rules import states
 from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import create_user
 from tests.integration.docker_rig import wait_for
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.base import Execution, ExecutionState
 from workers.executors.registry import resolve_container_name
 

@@ -21,7 +21,7 @@ from deployments.spec.ensemble.parse import parse_ensemble_document
 from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.images.base import REFERENCE
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.checkpoints import make_checkpoint
@@ -50,10 +50,10 @@ def build_job(owner, script=TRAIN, results=("out",), **fields):
         "files": [{"path": "/work", "bundle": builder.finish().digest, "read_only": False}],
     }
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    job = world.make_allocation(
+    job = factories.make_allocation(
         resources=resources, executor="docker", execution=execution, results=list(results), **fields
     )
-    return world.make_ensemble({"one": job})
+    return factories.make_ensemble({"one": job})
 
 
 def run_attempt(deployment):
@@ -87,8 +87,8 @@ def apply(deployment, tree, *, resume):
 
 @pytest.fixture
 def failed(node):
-    owner = world.make_owner()
-    deployment = world.submit_ensemble(node, owner, build_job(owner))
+    owner = factories.make_owner()
+    deployment = factories.submit_ensemble(node, owner, build_job(owner))
     assert read_output(run_attempt(deployment)) == "found uploaded"
     return deployment
 
@@ -125,7 +125,9 @@ def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_st
 
 def test_checkpoint_restores_the_results_by_path(failed, node):
     digest, note = make_checkpoint(failed.allocations.get())
-    elsewhere = world.submit_ensemble(node, failed.owner, build_job(failed.owner, results=["logs", "out"]))
+    elsewhere = factories.submit_ensemble(
+        node, failed.owner, build_job(failed.owner, results=["logs", "out"])
+    )
     deployment_advance(elsewhere.pk)
     elsewhere.instances.update(checkpoint=digest)
     assert (read_output(run_attempt(elsewhere)), note) == ("found epoch0", "")
@@ -139,8 +141,8 @@ def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(fail
 
 def test_start_is_refused_while_only_the_container_has_all_results(node, monkeypatch):
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
-    owner = world.make_owner()
-    deployment = world.submit_ensemble(
+    owner = factories.make_owner()
+    deployment = factories.submit_ensemble(
         node, owner, build_job(owner, "head -c 99999 /dev/zero > out/large; exit 1")
     )
     run_attempt(deployment)

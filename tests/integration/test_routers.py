@@ -21,6 +21,7 @@ from deployments.access.subnet.rules.wire import (
     Way,
 )
 from dmsweb.testbed.shell import run_program
+from tests.support.engine_machines import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 from tests.support.routers import (
     Guest,
     Mesh,
@@ -30,7 +31,6 @@ from tests.support.routers import (
     is_echoed,
     list_reachable,
 )
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 
 SUBNETS = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
 

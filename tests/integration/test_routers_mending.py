@@ -11,10 +11,10 @@ from dataclasses import dataclass
 import pytest
 
 from deployments.access.subnet.rules.wire import Relay, Way
+from tests.support.engine_machines import MachineNetwork, create_machines
 from tests.support.plans import make_contradictory_plan
 from tests.support.routers import Guest, Mesh, create_mesh, fetch_word, get_namespace, is_echoed
 from tests.support.services import wait_for
-from tests.support.world import MachineNetwork, create_machines
 from workers.network.router.keys import PORTS_VARIABLE
 
 # WireGuard alone needs 15 s to give up a dead session.

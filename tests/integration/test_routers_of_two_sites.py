@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.engine_machines import create_machines
 from tests.support.routers import create_mesh, list_reachable
-from tests.support.world import create_machines
 from workers.executors.docker.engine import Engine
 from workers.network.router.routers import Routers
 

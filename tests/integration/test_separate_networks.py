@@ -24,9 +24,9 @@ from tests.integration.test_take_over import (
     read_version,
     shop,
 )
-from tests.integration.turns import site
 from tests.support import runner as run
 from tests.support import versions
+from tests.support.executors.stepped_site import site
 from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest

@@ -14,8 +14,8 @@ from dmsweb.database import schema
 from dmsweb.database.record import build_client_name_option
 from dmsweb.home import Home
 from dmsweb.launch.processes import members
-from tests.support.migrated import copy_into_home
-from tests.support.stock import DjangoCommands
+from tests.support.migrated_databases import copy_into_home
+from tests.support.plain_django_site import DjangoCommands
 
 RIGHTS = """
 from capabilities.services import is_root

@@ -16,9 +16,9 @@ from dmsweb.launch import keeper
 from dmsweb.launch.broker import build_embedded_broker_url, is_broker_responding
 from dmsweb.launch.processes import members
 from dmsweb.launch.report import StartupError
-from tests.support.migrated import copy_into_home
+from tests.support.migrated_databases import copy_into_home
+from tests.support.plain_django_site import DjangoCommands, interrupt, stop_afterwards
 from tests.support.services import find_free_port, wait_for
-from tests.support.stock import DjangoCommands, interrupt, stop_afterwards
 from workers.runtime.queues import SITE_QUEUES
 
 pytestmark = pytest.mark.timeout(600)

@@ -13,16 +13,16 @@ import psutil
 import pytest
 import redis
 
-from tests.e2e import working
-from tests.support.migrated import copy_into_home
+from tests.support.live import operations
+from tests.support.migrated_databases import copy_into_home
+from tests.support.plain_django_site import DjangoCommands, stop_afterwards
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
-from tests.support.stock import DjangoCommands, stop_afterwards
 from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(600)
-TASK = working.make_ensemble("true", kind="task", executor="process")
+TASK = operations.make_ensemble("true", kind="task", executor="process")
 SITE_QUEUES = {"orchestrator", "network", "monitor"}
 
 
@@ -33,7 +33,7 @@ def site() -> Iterator[Site]:
         require(name)
     settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}
     with running_site(settings | {"DMS_SWEEP_IDLE_S": "3600"}) as found:
-        working.onboard_when_free(found)
+        operations.onboard_when_free(found)
         yield found
 
 
@@ -114,60 +114,60 @@ def test_celery_inspect_reveals_no_password(site: Site, beside: DjangoCommands) 
 def test_events_show_the_tasks_of_a_deployment(site: Site, beside: DjangoCommands) -> None:
     events = beside.start("celery -A dmsweb events --dump")
     beside.says(events, "task succeeded")
-    deployment = working.deploy(site, TASK)
+    deployment = operations.deploy(site, TASK)
     beside.says(events, deployment)
     beside.says(events, "workers.tasks.execute.sync")
-    working.wait_for_status(site, deployment, "Completed")
+    operations.wait_for_status(site, deployment, "Completed")
 
 
 def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site, beside: DjangoCommands) -> None:
-    pid = working.get_process(site, "worker")["pid"]
+    pid = operations.get_process(site, "worker")["pid"]
     host, port = site.environment["DMS_BROKER_LISTEN"].split(":")
     with redis.Redis(host, int(port), password=password_of(site)) as client:
         client.flushall()
     assert "pong" in celery(beside, "inspect ping --timeout 3")
-    working.wait_for_replacement(site, "redis", working.kill_process(site, "redis"))
-    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
+    operations.wait_for_replacement(site, "redis", operations.kill_process(site, "redis"))
+    operations.wait_for_status(site, operations.deploy(site, TASK), "Completed")
     assert "1 node online" in celery(beside, "status --timeout 3")
-    assert working.get_process(site, "worker")["pid"] == pid
+    assert operations.get_process(site, "worker")["pid"] == pid
 
 
 def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
     site: Site, docker_client
 ) -> None:
-    deployment = working.deploy(site, working.make_ensemble("sleep 600", kind="task"))
-    working.wait_for_status(site, deployment, "Running")
-    supervisor = psutil.Process(working.get_process(site, "redis")["pid"]).parent()
+    deployment = operations.deploy(site, operations.make_ensemble("sleep 600", kind="task"))
+    operations.wait_for_status(site, deployment, "Running")
+    supervisor = psutil.Process(operations.get_process(site, "redis")["pid"]).parent()
     supervisor.suspend()
     try:
-        working.kill_process(site, "redis")
-        docker_client.containers.get(working.list_containers(deployment)[0]).kill()
+        operations.kill_process(site, "redis")
+        docker_client.containers.get(operations.list_containers(deployment)[0]).kill()
         wait_for(lambda: "wake workers.tasks.execute.sync" in site.log("worker"), what="the lost message")
     finally:
         supervisor.resume()
-    assert working.wait_for_status(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
+    assert operations.wait_for_status(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
 
 
 def test_another_worker_takes_over_the_node_and_no_container_restarts(
     site: Site, beside: DjangoCommands
 ) -> None:
-    service = working.deploy(site, working.make_ensemble("sleep 600"))
-    before = working.wait_for_status(site, service, "Running")["Allocations"][0]
+    service = operations.deploy(site, operations.make_ensemble("sleep 600"))
+    before = operations.wait_for_status(site, service, "Running")["Allocations"][0]
     # Both have Celery's default name.
     extra = [worker(beside), worker(beside)]
     assert queues(beside)["celery"] == SITE_QUEUES
-    killed = working.kill_process(site, "worker")
+    killed = operations.kill_process(site, "worker")
     wait_for(lambda: site.holder("node") != killed, what="the first take-over")
     (first,) = (one for one in extra if one.pid == site.holder("node"))
-    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
+    operations.wait_for_status(site, operations.deploy(site, TASK), "Completed")
     first.terminate()
     assert first.wait(10) == 0
     wait_for(lambda: site.holder("node") != first.pid, what="the second take-over")
-    working.wait_for_status(site, working.deploy(site, TASK), "Completed")
-    after = working.get_only_allocation(site, service)
+    operations.wait_for_status(site, operations.deploy(site, TASK), "Completed")
+    after = operations.get_only_allocation(site, service)
     assert (after["status"], after["execution_id"]) == ("running", before["execution_id"])
-    working.shut_down(site, service)
-    working.wait_for_replacement(site, "worker", killed)
+    operations.shut_down(site, service)
+    operations.wait_for_replacement(site, "worker", killed)
 
 
 def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_path: Path) -> None:
@@ -199,11 +199,11 @@ def test_stock_processes_know_their_node_on_a_site_of_two_machines() -> None:
             assert "belongs to another node" in celery(further, "worker -Q orchestrator", code=1)
             worker(further)
             assert queues(further) == {"worker": SITE_QUEUES | {"executor"}, "celery": {"executor"}}
-            working.onboard_when_free(site.host, "--node", "two")
-            task = working.deploy(
-                site.host, working.make_ensemble("echo there", kind="task", executor="process")
+            operations.onboard_when_free(site.host, "--node", "two")
+            task = operations.deploy(
+                site.host, operations.make_ensemble("echo there", kind="task", executor="process")
             )
-            (allocation,) = working.wait_for_status(site.host, task, "Completed")["Allocations"]
+            (allocation,) = operations.wait_for_status(site.host, task, "Completed")["Allocations"]
             port = find_free_port()
             host.says(host.start(f"uvicorn dmsweb.asgi:application --port {port}"), "Uvicorn running")
             log = httpx.get(

@@ -28,11 +28,11 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
 from node.machine.rules.ports import OWN_SITE
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
 from tests.support import versions
+from tests.support.deployments import factories
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from tests.support.services import find_free_port
-from tests.unit.deployments import world
 from workers.executors.registry import resolve_container_name
 from workers.network.bridges import NetworkPool, format_network_name
 from workers.network.names import tool
@@ -88,8 +88,8 @@ class VersionedDeployment:
         self.settled()
 
     def apply(self, **allocations: Tree) -> None:
-        ensemble, text = world.parse_or_refuse(
-            world.make_ensemble(allocations, nodes=make_nodes(allocations, self.ports))
+        ensemble, text = factories.parse_or_refuse(
+            factories.make_ensemble(allocations, nodes=make_nodes(allocations, self.ports))
         )
         self.deployment.refresh_from_db()
         apply_version_change(

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.engine_machines import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 from tests.support.namespaces import MOCK_PORT, Namespace
-from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 
 IMAGE = "dms.local/base:1"
 

@@ -32,9 +32,9 @@ from tests.integration.test_across_updates import (
 )
 from tests.integration.test_volumes_across import check_volumes_stay_apart
 from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.leftovers import list_routers
 from tests.support.people import Person
 from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, get_release_source
-from tests.support.remains import list_routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL

@@ -19,9 +19,9 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.storage.volume.unnamed import derive_unnamed_volume_name, list_cascading_volumes
 from node.models import Volume
-from tests.integration.turns import SteppedSite, get_allocation, make_container, site
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.starting import volumes
 from workers.images.base import REFERENCE
@@ -56,15 +56,19 @@ class Shop:
     """Deployments of one owner and name with the allocation `db`."""
 
     def __init__(self, site: SteppedSite, image: str) -> None:
-        self.site, self.image, self.owner = site, image, world.make_owner()
+        self.site, self.image, self.owner = site, image, factories.make_owner()
 
     def submit(
         self, *, execution: dict[str, Any] | None = None, replace: bool = False, **more: Any
     ) -> Deployment:
         tree = make_container("sleep", "600", **more)
         tree["execution"] |= {"image": self.image} | (execution or {})
-        made = world.submit_ensemble(
-            self.site.node, self.owner, world.make_ensemble({"db": tree}), name="shop", replace_same=replace
+        made = factories.submit_ensemble(
+            self.site.node,
+            self.owner,
+            factories.make_ensemble({"db": tree}),
+            name="shop",
+            replace_same=replace,
         )
         deployment_advance(made.pk)
         return made

@@ -20,8 +20,8 @@ from dmsweb.client.files.results import ResultMapping, ResultsDownloader
 from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
 from tests.e2e.test_forward import exchange_data, forward_port
-from tests.e2e.working import IMAGE
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import IMAGE
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.workers import Machines, run_machines

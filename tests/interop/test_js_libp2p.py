@@ -23,9 +23,9 @@ from capabilities.key.rules.keys import PrivateKey
 from dmsweb.launch.assets import npm_ci
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
+from tests.support.node.p2p_hosts import RunningHost, make_broadcast_token, run_hosts
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
-from tests.unit.workers.p2p.running import RunningHost, make_broadcast_token, run_hosts
 
 pytestmark = pytest.mark.xdist_group("libp2p")
 HERE = Path(__file__).parent / "js"

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.migrated import copy_into_home
+from tests.support.migrated_databases import copy_into_home
 
 LIMIT_S = 120
 

@@ -29,10 +29,10 @@ from deployments.access.subnet.rules.wire import (
     Segment,
     Way,
 )
+from tests.support.engine_machines import Machine
 from tests.support.namespaces import MOCK_PORT, Arrival, Namespace
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.world import Machine
 from workers.executors.docker.engine import Engine
 from workers.network.router.routers import Routers
 

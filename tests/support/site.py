@@ -21,7 +21,7 @@ from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from tests.support import forked
 from tests.support.endpoint_guard import GUARD
-from tests.support.migrated import copy_into_home
+from tests.support.migrated_databases import copy_into_home
 
 ROOT = Path(__file__).resolve().parents[2]
 UP_TIMEOUT_S = 300

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.mission_symbols import read_symbols
 from tests.support.require import ROOT, require
-from tests.support.seed import read_symbols
 
 
 def rows() -> dict[str, tuple[str, str, str]]:

@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
-from tests.e2e.working import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.engine import connect_to_engine
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.site import Site, running_site
 
 pytestmark = pytest.mark.timeout(400)

@@ -8,8 +8,8 @@ import re
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import make_ensemble, wait_for_status
 from tests.support.envelopes import make_rest_client
+from tests.support.live.operations import make_ensemble, wait_for_status
 from tests.support.require import require
 
 CAPABILITY = "/dms/backup/status"

@@ -21,10 +21,10 @@ from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
 from node.notice.models import Notice
 from tests.integration.backups.test_volumes import restore_volume, site
-from tests.unit.deployments import world
-from tests.unit.deployments.sleeping import fall_asleep
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.unit.deployments.storage.transfer.test_copying import place
-from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 
@@ -38,7 +38,7 @@ def run_database(site, backup=DUMP) -> Deployment:
     ensemble = make_service_ensemble(db=make_service(volumes=["data:/data", "dump:/dump"], backup=backup)) | {
         "sleep_after": "30m"
     }
-    deployment = world.submit_ensemble(site.node, site.alice, ensemble, name="shop")
+    deployment = factories.submit_ensemble(site.node, site.alice, ensemble, name="shop")
     run_until_settled(deployment)
     Volume.objects.update(last_allocation=deployment.allocations.get().pk)
     return deployment
@@ -50,7 +50,7 @@ def stop(deployment):
 
 
 def crash(deployment):
-    world.report_ended(deployment.allocations.get(), "exit_code", 1)
+    factories.report_ended(deployment.allocations.get(), "exit_code", 1)
 
 
 def sleep_without_quota(deployment):

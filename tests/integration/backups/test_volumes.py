@@ -32,9 +32,9 @@ from node.models import Volume
 from node.notice.models import Notice
 from tests.support import trees
 from tests.support.backups import set_up_repository
+from tests.support.deployments import factories
 from tests.support.require import require
 from tests.support.trees import MIB, describe_folder
-from tests.unit.deployments import world
 from tests.unit.deployments.storage.transfer.test_copying import VolumeSite, get_refusal
 from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
@@ -204,12 +204,14 @@ def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_fo
 def test_volume_is_excluded_by_its_owner_or_by_all_its_services(site: VolumeSite) -> None:
     for name in ("cache", "shared", "scratch", "lost"):
         site.volume(name)
-    first = world.make_allocation("service", volumes=["cache:/cache", "shared:/shared"])
+    first = factories.make_allocation("service", volumes=["cache:/cache", "shared:/shared"])
     services = {
         "a": first | {"backup": {"leave_out": ["/cache/", "/shared"]}},
-        "b": world.make_allocation("service", volumes=["shared:/shared"]),
+        "b": factories.make_allocation("service", volumes=["shared:/shared"]),
     }
-    deployment = world.submit_ensemble(site.node, site.alice, world.make_ensemble(services), name="app")
+    deployment = factories.submit_ensemble(
+        site.node, site.alice, factories.make_ensemble(services), name="app"
+    )
     deployment_advance(deployment.pk)
     assert site.ask("backup/choose", Name="scratch")["LeftOutBy"] == "its owner"
     Volume.objects.filter(name="lost").update(missing_at=timezone.now())
@@ -265,7 +267,7 @@ def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: VolumeSite
 
 def test_deleted_volume_is_not_restored_beside_its_copy_without_a_target(site: VolumeSite) -> None:
     number = noted(site, "data")
-    Volume.objects.update(node=world.make_node())
+    Volume.objects.update(node=factories.make_node())
     Snapshot.objects.update(volume=None)
     assert "another one called data" in get_refusal(
         "volume_elsewhere", site, "restore", Backup=number, Replace=True

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.support.endpoint_guard import GUARD, REFUSAL
+from tests.support.engine_machines import create_machines
 from tests.support.services import wait_for
 from tests.support.site import running_site
-from tests.support.world import create_machines
 
 
 def test_endpoint_of_a_site_outside_homes_does_not_bind_and_fails_the_test() -> None:

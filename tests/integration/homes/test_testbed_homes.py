@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 from dmsweb.testbed.rules.plan import IROH_RELAY_PORT, PORT, SEALED_PREFIX
+from tests.support.engine_machines import INTERNET, MachineNetwork, create_home_machines
 from tests.support.namespaces import Namespace
 from tests.support.testbed import create_testbed
-from tests.support.world import INTERNET, MachineNetwork, create_home_machines
 
 SILENCE_S = 0.3
 

@@ -27,17 +27,7 @@ from capabilities.token.rules.tokens import (
     subsumes,
     verify_token,
 )
-from tests.unit.capabilities.people import (
-    DIDS,
-    KEYS,
-    LATER,
-    NOW,
-    SECOND,
-    Wallet,
-    make_chain,
-    make_token,
-    sign_as,
-)
+from tests.support.token_chains import DIDS, KEYS, LATER, NOW, SECOND, Wallet, make_chain, make_token, sign_as
 
 SEGMENTS = st.lists(st.sampled_from(["dms", "node", "peers", "x"]), min_size=1, max_size=4)
 PATHS = SEGMENTS.map(lambda parts: "/" + "/".join(parts)) | st.just("/")

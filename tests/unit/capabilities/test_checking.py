@@ -9,7 +9,7 @@ from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.token.rules import access_check
 from capabilities.token.rules.tokens import Token, TokenList
 from tests.support.examples import count_examples
-from tests.unit.capabilities.people import DIDS, LATER, NOW, SECOND, make_token
+from tests.support.token_chains import DIDS, LATER, NOW, SECOND, make_token
 
 PATHS = ("/", "/dms", "/dms/node", "/dms/node/peers", "/dms/nodes", "/public")
 NAMES = ("node", "org", "bob", "eve")

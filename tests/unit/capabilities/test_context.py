@@ -10,7 +10,7 @@ import pytest
 from capabilities.anchor.rules.anchors import parse_context
 from capabilities.anchor.rules.context import AccessDecision, CapabilityContext, decide_access
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token, sign_as
+from tests.support.token_chains import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token, sign_as
 
 ASKED = "/dms/node/peers"
 

@@ -13,7 +13,7 @@ import pytest
 
 from capabilities.token.rules.chains import ChainCache, covered, verify_token
 from capabilities.token.rules.tokens import Token, TokenError
-from tests.unit.capabilities.people import DIDS, NOW, SECOND, make_token
+from tests.support.token_chains import DIDS, NOW, SECOND, make_token
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from capabilities.services import (
 from capabilities.token import selectors as forest
 from capabilities.token.rules.tokens import TokenList
 from dmsweb.accounts.models import User
-from tests.unit.deployments.world import make_node
+from tests.support.deployments.factories import make_node
 
 pytestmark = pytest.mark.django_db
 DAY = timedelta(days=1)

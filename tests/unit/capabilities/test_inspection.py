@@ -9,7 +9,7 @@ import pytest
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.inspection import inspect_token_chain
 from capabilities.token.rules.tokens import TokenError, TokenList, issue_revocation, verify_token
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token
+from tests.support.token_chains import DIDS, KEYS, LATER, NOW, SECOND, make_chain, make_token
 
 
 def test_valid_chain_has_no_errors_at_any_link() -> None:

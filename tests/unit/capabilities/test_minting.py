@@ -8,7 +8,7 @@ from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.token.rules.token_format import issue_token
 from capabilities.token.rules.tokens import TokenError, TokenList, verify_token
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, make_token
+from tests.support.token_chains import DIDS, KEYS, LATER, NOW, SECOND, make_token
 
 SOON = NOW + 30 * SECOND
 

@@ -18,7 +18,7 @@ from capabilities.token.rules.tokens import (
     issue_token,
     verify_token,
 )
-from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, make_chain, make_token
+from tests.support.token_chains import DIDS, KEYS, LATER, NOW, make_chain, make_token
 
 JSON_VALUES: st.SearchStrategy[Any] = (
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8) | st.just([]) | st.just({})

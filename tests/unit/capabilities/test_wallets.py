@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.utils import (
-    decode_dss_signature,
-    encode_dss_signature,
-)
+from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature, encode_dss_signature
 
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey, Signer
 from capabilities.key.rules.wallet_signatures import (
@@ -16,7 +13,7 @@ from capabilities.key.rules.wallet_signatures import (
     compute_ethereum_address,
     keccak256,
 )
-from tests.unit.capabilities.people import Wallet
+from tests.support.token_chains import Wallet
 
 
 @pytest.mark.parametrize(

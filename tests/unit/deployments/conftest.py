@@ -8,9 +8,9 @@ import pytest
 
 from node.models import Peer
 from node.outside import OUTSIDE
-from tests.unit.deployments.played_site import FakeProvider, register_provider
-from tests.unit.node.doorway import LocalSite, create_local_site
-from tests.unit.node.other_site import make_reachable
+from tests.support.deployments.fake_provider import FakeProvider, register_provider
+from tests.support.node.fake_site import make_reachable
+from tests.support.node.messaging import LocalSite, create_local_site
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from deployments.rules import states
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -39,7 +39,7 @@ class BehaviorSite:
 
 @pytest.fixture
 def site() -> BehaviorSite:
-    node = world.make_node()
+    node = factories.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
@@ -48,8 +48,8 @@ def site() -> BehaviorSite:
 
 
 def deploy(site: BehaviorSite, who: Identity, **changes: Any) -> str:
-    tree = world.make_ensemble(
-        {"one": world.make_allocation(**changes)}, metadata={"name": "first", "team": "x"}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation(**changes)}, metadata={"name": "first", "team": "x"}
     )
     answer = site.ask(who, "new", Ensemble=tree)
     assert answer["Status"] == "OK"
@@ -137,7 +137,7 @@ def test_an_invalid_ensemble_names_each_error_and_an_open_placeholder(site: Beha
         site.ask(
             site.alice,
             "new",
-            Ensemble=world.make_ensemble({"a": world.make_allocation(dns_name="${env:HOME}")}),
+            Ensemble=factories.make_ensemble({"a": factories.make_allocation(dns_name="${env:HOME}")}),
         )
     assert "placeholder" in str(open_mark.value.to_problem()).lower()
 
@@ -151,7 +151,7 @@ def test_an_unknown_allocation_is_answered_with_the_known_ones(site: BehaviorSit
 
 
 def test_ineffective_fields_are_reported(site: BehaviorSite) -> None:
-    tree = world.make_ensemble({"one": world.make_allocation(failure_recovery="one_for_one")})
+    tree = factories.make_ensemble({"one": factories.make_allocation(failure_recovery="one_for_one")})
     tree["allocations"]["one"]["resources"]["disk"]["vendor"] = "any"
     pk = site.ask(site.alice, "new", Ensemble=tree)["EnsembleID"]
     events = site.ask(site.alice, "info", ID=pk)["Events"]
@@ -183,7 +183,9 @@ def test_long_log_is_truncated_to_its_newest_part(
     site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_interfaces.WORKER_INTERFACES, "logs", Chatty())
-    answer = site.ask(site.alice, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))
+    answer = site.ask(
+        site.alice, "new", Ensemble=factories.make_ensemble({"one": factories.make_allocation()})
+    )
     deployment_advance(answer["EnsembleID"])
     told = site.ask(site.alice, "logs", EnsembleID=answer["EnsembleID"])
     assert len(told["Stdout"]) == behaviors.LOG_TEXT_BYTES

@@ -10,14 +10,14 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.selectors import deployment_get
 from deployments.submission.services import submit_deployment
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.django_db
 
 
 def test_name_resolves_to_the_active_deployment_or_else_the_newest() -> None:
-    node, alice, bob = world.make_node(), world.make_owner("alice"), world.make_owner("bob")
-    text = world.make_ensemble({"one": world.make_allocation()}, metadata={"name": "hello"})
+    node, alice, bob = factories.make_node(), factories.make_owner("alice"), factories.make_owner("bob")
+    text = factories.make_ensemble({"one": factories.make_allocation()}, metadata={"name": "hello"})
 
     def submit(owner: Identity) -> str:
         return submit_deployment(node=node, owner=owner, ensemble=text, now=timezone.now()).pk
@@ -45,8 +45,8 @@ def test_name_resolves_to_the_active_deployment_or_else_the_newest() -> None:
 
 
 def test_unknown_deployment_returns_404_with_a_hint_to_list_all() -> None:
-    world.make_node()
+    factories.make_node()
     with pytest.raises(Refusal) as refused:
-        deployment_get(world.make_owner(), "nosuch")
+        deployment_get(factories.make_owner(), "nosuch")
     assert refused.value.status == 404
     assert "./dms ps --all" in refused.value.hint

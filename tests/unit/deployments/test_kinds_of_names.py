@@ -27,18 +27,18 @@ from node.models import Node, Peer, Snapshot, Volume
 from node.peers.behaviors.outgoing import require_known_peer
 from node.peers.services import sending
 from node.peers.services.remote_nodes import resolve_any_site_node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, scene
 from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["scene"]
-JOB = world.make_ensemble({"job": make_service() | {"type": "task"}})
+JOB = factories.make_ensemble({"job": make_service() | {"type": "task"}})
 
 
 def add_deployment(scene, person, **fields):
-    ensemble = world.make_ensemble({"web": make_service()}, **fields)
+    ensemble = factories.make_ensemble({"web": make_service()}, **fields)
     scene.key = scene.ask("new", person, Name=NAME, Ensemble=ensemble)["EnsembleID"]
     scene.work()
 
@@ -160,5 +160,5 @@ def test_name_of_two_sites_is_ambiguous(scene, find):
 
 
 def test_name_of_a_lent_machine_does_not_hide_an_id(scene):
-    Node.objects.filter(pk=world.make_node().pk).update(site="did:key:other", name=scene.node.peer_id)
+    Node.objects.filter(pk=factories.make_node().pk).update(site="did:key:other", name=scene.node.peer_id)
     assert resolve_any_site_node(scene.node.peer_id) == scene.node

@@ -33,7 +33,7 @@ from deployments.storage.dataset.services import withdraw_dataset_versions
 from deployments.storage.secret.issued_values import issue_instance_secrets
 from deployments.storage.secret.services import store_secret
 from dmsweb.accounts.roles import get_role
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.lifecycle.chain.test_afterwards import (
     PREPARE,
     RESULTS,
@@ -73,7 +73,7 @@ class Datasets:
 
 
 class DiskImages:
-    allocation = world.make_allocation(executor="vm", execution={"type": "vm", "image": NAME})
+    allocation = factories.make_allocation(executor="vm", execution={"type": "vm", "image": NAME})
 
     def add(self, scene, person):
         checksum = f"sha256:{make_content(person)}"
@@ -123,7 +123,7 @@ def kind(request):
 
 
 def make_job(kind):
-    return world.make_ensemble({"job": kind.allocation | {"type": "task"}})
+    return factories.make_ensemble({"job": kind.allocation | {"type": "task"}})
 
 
 def set_schedule(scene, kind, name="later"):
@@ -254,7 +254,7 @@ def test_migration_fills_in_the_owners_of_referenced_objects(scene):
     DATASETS.add(scene, scene.root)
     files = [{"path": "/key", "secret": f"lab/bob/{NAME}"}]
     scene.run(
-        world.make_ensemble(
+        factories.make_ensemble(
             {"web": make_service(files=files, more={"keys": [{"type": "ssh", "secret": NAME}]})}
         )
     )

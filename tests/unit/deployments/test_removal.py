@@ -17,7 +17,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Part
 from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.test_behaviors import BehaviorSite, site
 from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
 from workers.streams.log.storage import RESULTS, get_logs_root
@@ -27,11 +27,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def finished(site: BehaviorSite, who, days_ago: int = 0) -> Deployment:
-    made = site.ask(who, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))["EnsembleID"]
+    made = site.ask(who, "new", Ensemble=factories.make_ensemble({"one": factories.make_allocation()}))[
+        "EnsembleID"
+    ]
     deployment_advance(made)
     row = Allocation.objects.get(deployment=made)
-    assert world.started(row)
-    assert world.report_ended(row, "completed")
+    assert factories.started(row)
+    assert factories.report_ended(row, "completed")
     deployment_advance(made)
     Deployment.objects.filter(pk=made).update(completed_at=timezone.now() - timedelta(days=days_ago))
     return Deployment.objects.get(pk=made)
@@ -88,9 +90,9 @@ def test_purge_of_a_guest_job_waits_until_its_site_knows_the_outcome(site: Behav
 
 
 def test_running_or_foreign_deployment_is_not_deleted(site: BehaviorSite) -> None:
-    made = site.ask(site.alice, "new", Ensemble=world.make_ensemble({"one": world.make_allocation()}))[
-        "EnsembleID"
-    ]
+    made = site.ask(
+        site.alice, "new", Ensemble=factories.make_ensemble({"one": factories.make_allocation()})
+    )["EnsembleID"]
     with pytest.raises(Refusal) as runs:
         site.ask(site.alice, "delete", ID=made)
     assert runs.value.code == "deployment_not_ended" and f"./dms stop {made[:8]}" in runs.value.hint

@@ -25,15 +25,15 @@ from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.spans import TRACES, carried, keep_current_span
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH, extract_trace_id, sanitize_traceparent
 from tests.support.collector import Collector, Span, run_collector
-from tests.support.services import wait_for
-from tests.unit.deployments.world import (
+from tests.support.deployments.factories import (
     make_allocation,
     make_ensemble,
     make_node,
     make_owner,
     submit_ensemble,
 )
-from tests.unit.node.doorway import LocalSite, Sender, parse_reply
+from tests.support.node.messaging import LocalSite, Sender, parse_reply
+from tests.support.services import wait_for
 
 signed = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"

@@ -26,11 +26,17 @@ from dmsweb.database import schema
 from node.machine.rules.hardware import HardwareFacts
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.support.beginnings import load_cached_rows
+from tests.support.cached_rows import load_cached_rows
+from tests.support.deployments.factories import (
+    GIB,
+    make_allocation,
+    make_ensemble,
+    make_node,
+    submit_ensemble,
+)
 from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
-from tests.unit.deployments.world import GIB, make_allocation, make_ensemble, make_node, submit_ensemble
-from tests.unit.dmsweb.gpu_pc import Pc, PcProbe
+from tests.support.web.gpu_pc import Pc, PcProbe
 
 PASSWORD = "correct horse battery"
 Dms = Callable[..., Any]

@@ -36,9 +36,9 @@ from node.actors import invocation
 from node.actors.registry import REGISTRY
 from tests.support.examples import is_full_run
 from tests.support.rows import create_instance_row
+from tests.support.web.socket_client import Socket
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
-from tests.unit.dmsweb.sockets.client import Socket
 
 pytestmark = pytest.mark.slow
 

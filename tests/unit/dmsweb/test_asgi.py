@@ -16,8 +16,8 @@ from django.urls import path
 from dmsweb.asgi import application
 from dmsweb.request_threads import ThreadReuseMiddleware
 from node.actors.rules.envelope import Envelope
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 from tests.support.services import PATIENCE_S
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 INVOKE = "/api/v1/actor/invoke"

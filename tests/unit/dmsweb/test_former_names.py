@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.config.numbers import FORMER_VARIABLES, Numbers
 from node.actors.invocation import invoke
-from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.support.node.messaging import LocalSite, create_local_site
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from node.capability.rules.money import Rates
 from node.machine.forms import OnboardForm
 from node.models import Node
 from tests.support.gpus.machines import DESKTOP, GAME, GAMING_PC, MACHINES
-from tests.unit.dmsweb.gpu_pc import GIB, list_cards, make_job
+from tests.support.web.gpu_pc import GIB, list_cards, make_job
 
 pytestmark = pytest.mark.slow
 

@@ -16,9 +16,9 @@ from node.machine.services.gpus import clear_gpu_fault, record_gpu_fault
 from node.machine.services.hardware import require_machine_usage
 from node.notice.models import Notice
 from node.statements.resources import GpuRecovered
+from tests.support.deployments import factories
 from tests.support.gpus.machines import GAMING_PC, MACHINES, RTX_4090, Machine
-from tests.unit.deployments import world
-from tests.unit.dmsweb.gpu_pc import list_cards, make_job
+from tests.support.web.gpu_pc import list_cards, make_job
 from workers.executors.base import ExecutorError
 from workers.probes import boot
 from workers.runner.gpu_faults import GpuWatch, examine_gpus_after, list_attempts_on, require_working_gpus
@@ -45,7 +45,7 @@ def suspend(monkeypatch):
 def run(pc, ensemble):
     deployment = pc.place(ensemble)
     for allocation in deployment.allocations.all():
-        world.started(allocation)
+        factories.started(allocation)
     assert pc.advance(deployment) == "Running"
     return deployment
 
@@ -53,7 +53,7 @@ def run(pc, ensemble):
 def fail_card(pc, deployment):
     allocation = deployment.allocations.get(name="main")
     record_gpu_fault(pc.node, allocation.resources.gpus[0], "it has no device file")
-    world.report_ended(allocation, Cause.GPU_FAILED, None)
+    factories.report_ended(allocation, Cause.GPU_FAILED, None)
     return pc.advance(deployment)
 
 
@@ -69,8 +69,8 @@ def test_launch_tries_each_card_once_and_then_blames_the_machine(pc, keep_contai
 
 
 def test_running_job_gets_another_card_beside_its_neighbour(pc):
-    allocations = make_job(1)["allocations"] | {"database": world.make_allocation("service")}
-    job = run(pc, world.make_ensemble(allocations))
+    allocations = make_job(1)["allocations"] | {"database": factories.make_allocation("service")}
+    job = run(pc, factories.make_ensemble(allocations))
     fail_card(pc, job)
     assert list_cards(job) == [1]
     assert job.instances.get(name="database").status == "running"
@@ -82,13 +82,13 @@ def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
     if at_a_later_start:
         request_deployment_stop(workspace, "enough")
         pc.advance(workspace)
-        world.report_ended(workspace.allocations.get(), Cause.STOPPED)
+        factories.report_ended(workspace.allocations.get(), Cause.STOPPED)
         pc.advance(workspace)
         start_ended_deployment(workspace.pk, actor="", name="alice", now=timezone.now())
         pc.advance(workspace)
     fail_card(pc, workspace)
     assert list_cards(workspace) == [1]
-    world.started(workspace.instances.get())
+    factories.started(workspace.instances.get())
     assert pc.advance(workspace) == "Running"
 
 
@@ -126,7 +126,7 @@ def test_job_that_died_of_broken_cuda_waits_and_the_owner_is_shown_the_fix(pc):
     ending = examine_gpus_after(allocation, CRASH)
     assert ending.cause is Cause.GPU_FAILED
     assert "modprobe -r nvidia_uvm" in Notice.objects.get(kind="gpu_faulty").text
-    world.report_ended(allocation, ending.cause, ending.exit_code)
+    factories.report_ended(allocation, ending.cause, ending.exit_code)
     assert pc.advance(job) == "Updating"
     assert "CUDA does not work" in pc.plan(make_job(1))
 
@@ -135,14 +135,14 @@ def test_job_that_dies_of_dead_cuda_during_its_launch_waits_for_the_repair(pc):
     pc.install(Machine((RTX_4090,)))
     pc.onboard(GPUs="all")
     job = pc.place(make_job(1))
-    world.started(job.allocations.get())
+    factories.started(job.allocations.get())
     assert fail_card(pc, job) != "Failed"
     job.refresh_from_db()
     assert job.reason.startswith("queued: ")
 
     clear_gpu_fault(pc.node, next(iter(pc.node.onboarding.gpu_faults)), GpuRecovered("GPU 0"))
     pc.advance(job)
-    world.started(job.allocations.get())
+    factories.started(job.allocations.get())
     assert pc.advance(job) == "Running"
 
 

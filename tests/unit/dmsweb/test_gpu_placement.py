@@ -12,9 +12,9 @@ from deployments.models import Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from dmsweb.launch.doctor.gpu import check_gpu_toolkit
 from node.status.metrics import collect_machine_metrics
+from tests.support.deployments import factories
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, WINDOWS_DESKTOP, Card, Machine, Process
-from tests.unit.deployments import world
-from tests.unit.dmsweb.gpu_pc import list_cards, make_job
+from tests.support.web.gpu_pc import list_cards, make_job
 
 pytestmark = pytest.mark.slow
 # The number of free cards in the list, and the cards that `--gpu 1` gets.
@@ -119,7 +119,7 @@ def test_generation_of_the_card_is_matched_before_the_pull(pc):
 
 @pytest.mark.parametrize(("wanted", "features"), [("A100:2", set()), ("24GB", {"gpu_minimums"})])
 def test_earlier_releases_are_asked_only_for_what_they_know(wanted, features):
-    ensemble, _ = world.parse_or_refuse(make_job(wanted))
+    ensemble, _ = factories.parse_or_refuse(make_job(wanted))
     assert RequestedEnsemble.from_ensemble(ensemble).later_features == features
 
 
@@ -172,7 +172,7 @@ def test_job_that_waits_for_a_faulty_card_does_not_block_the_good_one(pc):
 def test_successor_gets_the_card_that_its_predecessor_keeps_busy(pc):
     pc.onboard(GPUs="0")
     ensemble = make_job(1, "service") | {"metadata": {"name": "llm"}}
-    world.started((first := pc.place(ensemble)).allocations.get())
+    factories.started((first := pc.place(ensemble)).allocations.get())
     pc.advance(first)
     pc.change_card(0, processes=(DESKTOP, Process(7, used_mib=6_000, load=95)))
     assert list_cards(pc.place(ensemble, replace_same=True)) == [0]

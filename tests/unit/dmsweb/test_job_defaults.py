@@ -16,7 +16,7 @@ from dmsweb.cli.main import run
 from dmsweb.client import Client
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.transport import Transport
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 URL = "http://127.0.0.1:9"
 UNBUFFERED = "PYTHONUNBUFFERED=1"
@@ -95,7 +95,7 @@ def test_service_that_sleeps_gets_no_job_defaults(submitted: Any) -> None:
 def test_form_gives_the_defaults_only_to_tasks(
     db: None, template: str, values: dict[str, str], is_job: bool
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     text = start_draft(owner, template).with_field_values(values).source()
     spec = parse_only_allocation(text)
     assert spec.resources.uses_free_disk == (UNBUFFERED in spec.workload.environment) == is_job

@@ -43,8 +43,8 @@ from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.rules import states
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
+from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
-from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
@@ -99,7 +99,7 @@ def test_failing_retention_rule_does_not_stop_the_others(
     def broken(now: datetime) -> int:
         raise OSError("the disk is full")
 
-    node = world.make_node()
+    node = factories.make_node()
     NodeEvent.objects.create(node=node, kind="x", text="x", at=START)
     mine = [CustomSweepRule(model="node.Node", why="", by=broken), *of("node.NodeEvent")]
     monkeypatch.setattr(retention, "iter_retention_rules", lambda: iter(mine))
@@ -109,7 +109,7 @@ def test_failing_retention_rule_does_not_stop_the_others(
 
 def test_max_count_rule_keeps_the_newest_rows_per_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "DELETE_AT_ONCE", 3)
-    one, two = world.make_node(), world.make_node()
+    one, two = factories.make_node(), factories.make_node()
     for count, node in ((12, one), (4, two)):
         for number in range(count):
             NodeEvent.objects.create(node=node, kind="x", text=str(number))
@@ -123,9 +123,9 @@ def test_max_count_rule_keeps_the_newest_rows_per_parent(monkeypatch: pytest.Mon
 
 
 def test_old_ended_deployment_is_deleted_and_its_tombstone_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     old, young, running = (
-        world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
+        factories.submit_ensemble(node, owner, factories.make_ensemble({"one": factories.make_allocation()}))
         for _ in range(3)
     )
     Allocation.objects.filter(deployment=old).update(attempt=1, started_at=START)
@@ -145,10 +145,10 @@ class Busy:
     """A site on which something happens all the time: rows as its processes write them, a day at once."""
 
     def __init__(self) -> None:
-        self.node, self.owner = world.make_node(), world.make_owner()
+        self.node, self.owner = factories.make_node(), factories.make_owner()
         self.user = User.objects.create_user("bob", password=None)
-        deployment = world.submit_ensemble(
-            self.node, self.owner, world.make_ensemble({"one": world.make_allocation("service")})
+        deployment = factories.submit_ensemble(
+            self.node, self.owner, factories.make_ensemble({"one": factories.make_allocation("service")})
         )
         Deployment.objects.filter(pk=deployment.pk).update(status=states.RUNNING)
         self.deployment = deployment

@@ -15,7 +15,7 @@ from deployments.spec.translate import translate_compose
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 WARNING = "names do not reach across"
@@ -25,7 +25,7 @@ WARNING = "names do not reach across"
 def two_machines_of_one_core(people, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
-    for node in (people.node, world.make_node()):
+    for node in (people.node, factories.make_node()):
         handle_node_heartbeat(node, timezone.now(), starting=True)
     Onboarding.objects.update(cpu_centicores=100)
 
@@ -88,7 +88,7 @@ def test_plan_answer_and_pages_warn_of_several_machines(people) -> None:
 def test_ensemble_nodes_on_the_same_machine_get_no_warning(people) -> None:
     nodes = {name: {"allocations": [name], "peer": people.node.peer_id} for name in ("one", "two")}
     text = json.dumps(
-        {"allocations": {name: world.make_allocation("service") for name in nodes}, "nodes": nodes}
+        {"allocations": {name: factories.make_allocation("service") for name in nodes}, "nodes": nodes}
     )
     assert ask(people, "plan", text)["warnings"] == []
     key = ask(people, "new", text)["EnsembleID"]

@@ -40,10 +40,10 @@ from node.actors.registry import REGISTRY
 from node.models import Image, Node, Volume
 from node.volume.person_keys import append_person_key
 from node.volume.services import record_volume_mount
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.node.messaging import Sender
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
 from tests.unit.dmsweb.test_access_matrix import AccessScene, build_path, list_routes, roll_back_changes
-from tests.unit.node.doorway import Sender
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 # The name of the deployment, and of its volume, its image, its address and a secret.
@@ -78,9 +78,9 @@ class ShareScene:
             self.ask("alice", "/dms/organisation/member", Organisation="lab", User=name)
             self.ask("alice", "/dms/team/member", Team=TEAM, User=name, Role="deployer")
         bob, node = people.identity("bob"), people.node
-        one = world.make_allocation("service", volumes=[f"{NAME}:/data"])
-        self.deployment = world.submit_ensemble(
-            node, bob, world.make_ensemble({"hello": one}, metadata={"name": NAME})
+        one = factories.make_allocation("service", volumes=[f"{NAME}:/data"])
+        self.deployment = factories.submit_ensemble(
+            node, bob, factories.make_ensemble({"hello": one}, metadata={"name": NAME})
         )
         deployment_advance(self.deployment.pk)
         Allocation.objects.update(status="running", execution_id="x-1", executor="vm")
@@ -279,10 +279,10 @@ def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed
 
 def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: ShareScene) -> None:
     node, bob = things.people.node, things.people.identity("bob")
-    one = world.make_allocation("service", volumes=[f"{NAME}:/unshared"])
+    one = factories.make_allocation("service", volumes=[f"{NAME}:/unshared"])
     placed, waiting = (
-        world.submit_ensemble(
-            node, bob, world.make_ensemble({"unshared": one}, metadata={"name": f"unshared{number}"})
+        factories.submit_ensemble(
+            node, bob, factories.make_ensemble({"unshared": one}, metadata={"name": f"unshared{number}"})
         )
         for number in (1, 2)
     )

@@ -22,7 +22,7 @@ from deployments.models import Allocation, AllocationSample, Deployment, ExecSes
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
-from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket
 from tests.unit.dmsweb.sockets.test_exec import create_running_instance, numbers, receive_message, source
 
 __all__ = ["numbers", "source"]

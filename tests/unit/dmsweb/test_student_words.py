@@ -19,7 +19,7 @@ from deployments.rules.hours import truncate_to_hour
 from node.actors.invocation import invoke
 from node.models import Volume
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 JARGON = re.compile(
@@ -99,20 +99,20 @@ def student(people: Any, monkeypatch: pytest.MonkeyPatch) -> Client:
     def deploy(
         name: str, cores: float, kind: str = "task", *, queue: bool = False, **more: Any
     ) -> Allocation | None:
-        size = world.make_allocation()["resources"] | {"cpu": {"cores": cores}}
-        tree = world.make_ensemble(
-            {"main": world.make_allocation(kind, resources=size, **more)}, metadata={"name": name}
+        size = factories.make_allocation()["resources"] | {"cpu": {"cores": cores}}
+        tree = factories.make_ensemble(
+            {"main": factories.make_allocation(kind, resources=size, **more)}, metadata={"name": name}
         )
-        key = world.submit_ensemble(people.node, bob, tree, queue=queue).pk
+        key = factories.submit_ensemble(people.node, bob, tree, queue=queue).pk
         deployment_advance(key)
         if row := Allocation.objects.filter(deployment=key).first():
-            assert world.started(row)
+            assert factories.started(row)
             deployment_advance(key)
         return row
 
     for name, cause, code in (("done", "completed", 0), ("broken", "exit_code", 2)):
         row = deploy(name, 0.5)
-        assert row is not None and world.report_ended(row, cause, code)
+        assert row is not None and factories.report_ended(row, cause, code)
         deployment_advance(row.deployment_id)
     deploy(
         "notebook", 1.5, "service", volume=[{"type": "local", "src": "notes", "mount_destination": "/notes"}]

@@ -18,7 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, AuditSeal
 from capabilities.rules.refusal import Refusal
 from capabilities.services import record_audit_entry
-from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.support.node.messaging import LocalSite, create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DAY = timedelta(days=1)

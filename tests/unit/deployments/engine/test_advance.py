@@ -23,8 +23,8 @@ from deployments.rules import states
 from node.machine.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.examples import count_examples
-from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -38,18 +38,20 @@ def shut_down(deployment: Deployment) -> None:
 
 
 def test_task_passes_through_all_statuses_to_completed() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
+    node, owner = factories.make_node(), factories.make_owner()
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation()})
+    )
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
     assert row.execution_id
     assert row.attempt == 1
     assert row.execution_id.endswith("-1")
     assert Reservation.objects.get().state == Reservation.State.COMMITTED
-    assert world.started(row)
+    assert factories.started(row)
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert world.report_ended(row, "completed")
+    assert factories.report_ended(row, "completed")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     assert list_status_changes(deployment) == [
         "Preparing",
@@ -66,8 +68,10 @@ def test_local_placement_enqueues_only_the_sync_task(
 ) -> None:
     sent: list[str] = []
     monkeypatch.setattr("node.wake.enqueue_now", lambda task, *_, **__: sent.append(task))
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"one": factories.make_allocation()}),
     )
     with django_capture_on_commit_callbacks(execute=True):
         deployment_advance(deployment.pk)
@@ -76,13 +80,13 @@ def test_local_placement_enqueues_only_the_sync_task(
 
 def start_migration() -> Deployment:
     """A service that waits until a task before it has completed, which runs now."""
-    first = world.make_allocation(ready_when="completed")
-    tree = world.make_ensemble(
-        {"migrate": first, "web": world.make_allocation("service", depends_on=["migrate"])}
+    first = factories.make_allocation(ready_when="completed")
+    tree = factories.make_ensemble(
+        {"migrate": first, "web": factories.make_allocation("service", depends_on=["migrate"])}
     )
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), tree)
     deployment_advance(deployment.pk)
-    assert world.started(deployment.allocations.get(name="migrate"))
+    assert factories.started(deployment.allocations.get(name="migrate"))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert not deployment.allocations.get(name="web").execution_id
     return deployment
@@ -99,11 +103,11 @@ def test_dependent_starts_after_its_task_completes() -> None:
         _build_step_notes({}, [], list(late.allocations.all()), 2)["Provisioning"]
         == "until migrate has completed"
     )
-    assert world.report_ended(deployment.allocations.get(name="migrate"), "completed")
+    assert factories.report_ended(deployment.allocations.get(name="migrate"), "completed")
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     web = deployment.allocations.get(name="web")
     assert web.execution_id
-    assert world.started(web)
+    assert factories.started(web)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
@@ -113,7 +117,7 @@ def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
     migrate = deployment.allocations.get(name="migrate")
     if cause == "stopped":
         Allocation.objects.filter(pk=migrate.pk).update(desired="stop")
-    assert world.report_ended(migrate, cause, 1)
+    assert factories.report_ended(migrate, cause, 1)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     expected_reasons = {
@@ -126,29 +130,29 @@ def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
 
 
 def test_dependent_starts_after_the_previous_level() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    tree = world.make_ensemble(
-        {"web": world.make_allocation("service"), "client": world.make_allocation(depends_on=["web"])}
+    node, owner = factories.make_node(), factories.make_owner()
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation("service"), "client": factories.make_allocation(depends_on=["web"])}
     )
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     web, client = deployment.allocations.get(name="web"), deployment.allocations.get(name="client")
     assert web.execution_id
     assert not client.execution_id
-    world.started(web)
+    factories.started(web)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     client.refresh_from_db()
     assert client.execution_id
-    world.started(client)
+    factories.started(client)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
 def test_refused_bid_reports_needed_and_available_resources() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    big = world.make_allocation(
+    node, owner = factories.make_node(), factories.make_owner()
+    big = factories.make_allocation(
         resources={"cpu": {"cores": 64}, "ram": {"size": 900}, "disk": {"size": 1}}, executor="process"
     )
-    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"big": big}))
+    deployment = factories.submit_ensemble(node, owner, factories.make_ensemble({"big": big}))
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert {"cpu", "ram"} <= {reason["check"] for reason in deployment.reasons}
@@ -158,13 +162,15 @@ def test_refused_bid_reports_needed_and_available_resources() -> None:
 
 
 def test_nodes_of_one_ensemble_must_fit_together() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    large = world.make_allocation(resources={"cpu": {"cores": 1.5}, "ram": {"size": 1}, "disk": {"size": 1}})
+    node, owner = factories.make_node(), factories.make_owner()
+    large = factories.make_allocation(
+        resources={"cpu": {"cores": 1.5}, "ram": {"size": 1}, "disk": {"size": 1}}
+    )
     tree = {
         "allocations": {"one": large, "two": large},
         "nodes": {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}},
     }
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     assert deployment_advance(deployment.pk) == states.FAILED
     # It bids for either of them, and says why not for both.
     assert set(Bid.objects.values_list("verdict", flat=True)) == {Bid.Verdict.OFFERED}
@@ -176,19 +182,19 @@ def test_nodes_of_one_ensemble_must_fit_together() -> None:
 
 
 def test_failed_start_stops_other_allocations_and_fails_the_deployment() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    tree = world.make_ensemble(
-        {"good": world.make_allocation("service"), "bad": world.make_allocation("service")}
+    node, owner = factories.make_node(), factories.make_owner()
+    tree = factories.make_ensemble(
+        {"good": factories.make_allocation("service"), "bad": factories.make_allocation("service")}
     )
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     good, bad = deployment.allocations.get(name="good"), deployment.allocations.get(name="bad")
-    world.started(good)
-    world.report_ended(bad, "image_missing", None)
+    factories.started(good)
+    factories.report_ended(bad, "image_missing", None)
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     good.refresh_from_db()
     assert good.stopping
-    world.report_ended(good, "stopped", None)
+    factories.report_ended(good, "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "image missing" in deployment.reason
@@ -196,29 +202,29 @@ def test_failed_start_stops_other_allocations_and_fails_the_deployment() -> None
 
 
 def test_a_service_that_exits_by_itself_has_failed() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit_ensemble(
-        node, owner, world.make_ensemble({"web": world.make_allocation("service")})
+    node, owner = factories.make_node(), factories.make_owner()
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"web": factories.make_allocation("service")})
     )
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
-    world.report_ended(row, "completed")
+    factories.report_ended(row, "completed")
     assert deployment_advance(deployment.pk) == states.FAILED
     row.refresh_from_db()
     assert (row.status, row.reason) == (Allocation.Status.FAILED, "exited")
 
 
 def test_launch_fails_at_its_deadline() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit_ensemble(
-        node, owner, world.make_ensemble({"one": world.make_allocation()}), deadline_s=5
+    node, owner = factories.make_node(), factories.make_owner()
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation()}), deadline_s=5
     )
     deployment_advance(deployment.pk)
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    world.report_ended(deployment.allocations.get(), "stopped", None)
+    factories.report_ended(deployment.allocations.get(), "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "deadline" in deployment.reason
@@ -229,11 +235,13 @@ def test_launch_fails_at_its_deadline() -> None:
 def test_stop_or_deadline_releases_all_reservations_in_each_phase(
     phase: str, too_late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     docker = {"type": "docker", "image": "alpine:3"}
-    tree = world.make_ensemble({"one": world.make_allocation("service", executor="docker", execution=docker)})
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service", executor="docker", execution=docker)}
+    )
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     if phase == states.COMMITTING:
         with monkeypatch.context() as patch:
             patch.setattr("deployments.engine.advance.STEPS_MAX", 2)  # as if it waited for another site
@@ -262,19 +270,21 @@ def test_stop_or_deadline_releases_all_reservations_in_each_phase(
 
 
 def test_invalid_and_forbidden_ensembles_are_refused_without_creating_a_deployment() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     with pytest.raises(Refusal) as invalid:
-        world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(type=None)}))
+        factories.submit_ensemble(
+            node, owner, factories.make_ensemble({"one": factories.make_allocation(type=None)})
+        )
     assert invalid.value.code == "invalid_ensemble"
-    evil = world.make_allocation(
+    evil = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "x", "privileged": True}
     )
     with pytest.raises(Refusal) as forbidden:
-        world.submit_ensemble(node, owner, world.make_ensemble({"evil": evil}))
+        factories.submit_ensemble(node, owner, factories.make_ensemble({"evil": evil}))
     assert forbidden.value.code == "confinement"
     with pytest.raises(Refusal) as late:
-        world.submit_ensemble(
-            node, owner, world.make_ensemble({"one": world.make_allocation()}), deadline_s=-1
+        factories.submit_ensemble(
+            node, owner, factories.make_ensemble({"one": factories.make_allocation()}), deadline_s=-1
         )
     assert late.value.code == "deadline_out_of_range"
     assert not Deployment.objects.exists()
@@ -298,13 +308,13 @@ SHAPES = st.lists(st.sampled_from(["task", "service"]), min_size=1, max_size=3)
 )
 @given(SHAPES, st.booleans(), STEPS)
 def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained: bool, steps) -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     tree = {}
     for number, kind in enumerate(shapes):
         after = [f"a{number - 1}"] if chained and number else []
-        tree[f"a{number}"] = world.make_allocation(kind, depends_on=after)
-    document = world.make_ensemble(tree)
-    deployment = world.submit_ensemble(node, owner, document)
+        tree[f"a{number}"] = factories.make_allocation(kind, depends_on=after)
+    document = factories.make_ensemble(tree)
+    deployment = factories.submit_ensemble(node, owner, document)
     for step, index, cause in steps:
         apply_step(deployment, step, index, cause)
     shut_down(deployment)
@@ -313,7 +323,7 @@ def test_any_order_of_reports_leaves_no_reservations(shapes: list[str], chained:
         if status in states.TERMINAL:
             break
         for row in deployment.allocations.filter(desired="stop"):
-            world.report_ended(row, "stopped", None)
+            factories.report_ended(row, "stopped", None)
     deployment.refresh_from_db()
     assert deployment.status in states.TERMINAL
     moves = list_status_changes(deployment)
@@ -330,9 +340,9 @@ def apply_step(deployment: Deployment, step: str, index: int, cause: str) -> Non
     if step == "advance":
         deployment_advance(deployment.pk)
     elif step == "start" and row is not None and bool(row.execution_id):
-        world.started(row)
+        factories.started(row)
     elif step == "end" and row is not None and row.status == Allocation.Status.RUNNING:
-        world.report_ended(row, cause, 1)
+        factories.report_ended(row, cause, 1)
     elif step == "shutdown":
         shut_down(deployment)
     elif step == "deadline":
@@ -340,21 +350,21 @@ def apply_step(deployment: Deployment, step: str, index: int, cause: str) -> Non
 
 
 def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
 
     def ended(kind: str, started: bool, cause: str = "") -> str:
-        deployment = world.submit_ensemble(
-            node, owner, world.make_ensemble({"one": world.make_allocation(kind)})
+        deployment = factories.submit_ensemble(
+            node, owner, factories.make_ensemble({"one": factories.make_allocation(kind)})
         )
         deployment_advance(deployment.pk)
         row = deployment.allocations.get()
         if started:
-            world.started(row)
+            factories.started(row)
             deployment_advance(deployment.pk)
         if not cause:
             shut_down(deployment)
             deployment_advance(deployment.pk)
-        world.report_ended(row, cause or "stopped")
+        factories.report_ended(row, cause or "stopped")
         deployment_advance(deployment.pk)
         return Deployment.objects.get(pk=deployment.pk).outcome
 
@@ -365,24 +375,26 @@ def test_outcome_distinguishes_completed_failed_stopped_and_cancelled() -> None:
 
 
 def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     tree = {
-        "first": world.make_allocation("service"),
-        "later": world.make_allocation("service", depends_on=["first"]),
+        "first": factories.make_allocation("service"),
+        "later": factories.make_allocation("service", depends_on=["first"]),
     }
-    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble(tree))
+    deployment = factories.submit_ensemble(node, factories.make_owner(), factories.make_ensemble(tree))
     assert list_advanceable_deployments(node, timezone.now()) == [deployment.pk]
     deployment_advance(deployment.pk)
     assert list_advanceable_deployments(node, timezone.now()) == [
         deployment.pk
     ]  # the second one has not been asked to start
-    assert world.started(deployment.allocations.get(name="first"))
+    assert factories.started(deployment.allocations.get(name="first"))
     deployment_advance(deployment.pk)
     assert list_advanceable_deployments(node, timezone.now()) == [
         deployment.pk
     ]  # the end of the first one would concern it
-    alone = world.submit_ensemble(
-        node, world.make_owner("bob"), world.make_ensemble({"one": world.make_allocation("service")})
+    alone = factories.submit_ensemble(
+        node,
+        factories.make_owner("bob"),
+        factories.make_ensemble({"one": factories.make_allocation("service")}),
     )
     deployment_advance(alone.pk)
     assert alone.pk not in list_advanceable_deployments(node, timezone.now())
@@ -391,23 +403,25 @@ def test_sweep_skips_a_deployment_that_only_waits_for_its_worker() -> None:
 
 
 def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> None:
-    node = world.make_node()
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation("service")})
+    node = factories.make_node()
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation("service")})
     )
     # Building queries is most of what a site does for a deployment, and decides how many it starts in a second.
     with django_assert_max_num_queries(48):
         assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
-    assert row.execution_id and world.started(row)
+    assert row.execution_id and factories.started(row)
     with django_assert_max_num_queries(7):
         assert deployment_advance(deployment.pk) == states.RUNNING
 
 
 @pytest.mark.django_db(transaction=True)
 def test_the_machine_is_measured_outside_of_the_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"one": factories.make_allocation()}),
     )
     in_transaction: list[bool] = []
 
@@ -419,6 +433,6 @@ def test_the_machine_is_measured_outside_of_the_transaction(monkeypatch: pytest.
 
     monkeypatch.setattr(OUTSIDE, "probe", SimpleNamespace(usage=usage))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert in_transaction == [False]

@@ -24,8 +24,8 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Reservation
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.runner import InlineRunner
-from tests.unit.deployments import world
 from workers.runner.job import build_attempt_fields
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -34,17 +34,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 @pytest.fixture
 def node(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 def submit_deployments(node, cores, kind="task", **options) -> list[str]:
-    owner, keys = world.make_owner(), []
+    owner, keys = factories.make_owner(), []
     for core_count in cores:
         size = {"cpu": {"cores": core_count}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-        allocation = world.make_allocation(kind, resources=size)
+        allocation = factories.make_allocation(kind, resources=size)
         keys.append(
-            world.submit_ensemble(
-                node, owner, world.make_ensemble({"one": allocation, "two": allocation}), **options
+            factories.submit_ensemble(
+                node, owner, factories.make_ensemble({"one": allocation, "two": allocation}), **options
             ).pk
         )
     return keys
@@ -143,5 +143,5 @@ def test_sweep_finds_a_failed_service_after_a_lost_wakeup(node):
     report_started(Allocation.objects.all())
     deployment_advance(key)
     assert list_advanceable_deployments(node, timezone.now()) == []
-    world.report_ended(Allocation.objects.first(), "exit_code", 1)
+    factories.report_ended(Allocation.objects.first(), "exit_code", 1)
     assert list_advanceable_deployments(node, timezone.now()) == [key]

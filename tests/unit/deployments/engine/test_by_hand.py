@@ -13,7 +13,7 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Reservation
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.test_behaviors import BehaviorSite, deploy, site
 
 __all__ = ["site"]
@@ -30,7 +30,7 @@ def start_service(site: BehaviorSite) -> Allocation:
     pk = deploy(site, site.alice, type="service")
     deployment_advance(pk)
     row = Allocation.objects.get(deployment=pk)
-    world.started(row)
+    factories.started(row)
     assert deployment_advance(pk) == states.RUNNING
     return row
 
@@ -40,7 +40,7 @@ def test_manual_restart_is_a_new_attempt_and_not_a_failure(site: BehaviorSite) -
     assert send_command(site, site.alice, "restart", row.deployment_id)["OK"]
     row.refresh_from_db()
     assert row.stopping
-    world.report_ended(row, "stopped", None)
+    factories.report_ended(row, "stopped", None)
     row.refresh_from_db()
     assert (row.status, row.attempt, row.stopping) == ("pending", 2, False)
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
@@ -53,7 +53,7 @@ def test_stop_frees_resources_and_cancels_a_pending_restart(site: BehaviorSite) 
     row = start_service(site)
     send_command(site, site.alice, "restart", row.deployment_id)
     send_command(site, site.alice, "stop", row.deployment_id)
-    world.report_ended(row, "stopped", None)
+    factories.report_ended(row, "stopped", None)
     row.refresh_from_db()
     assert row.status == "terminated"
     assert not Reservation.objects.exists()

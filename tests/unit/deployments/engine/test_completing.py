@@ -14,7 +14,7 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from node.models import Reservation
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 Status = Allocation.Status
 SEED_ONCE = """
@@ -34,12 +34,12 @@ volumes:
 
 def service(policy: str, **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "alpine:3", "restart_policy": policy}
-    return world.make_allocation("service", executor="docker", execution=execution, **more)
+    return factories.make_allocation("service", executor="docker", execution=execution, **more)
 
 
 def launch(allocations: dict[str, Any], **root: Any) -> Deployment:
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble(allocations, **root)
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), factories.make_ensemble(allocations, **root)
     )
     deployment_advance(deployment.pk)
     return deployment
@@ -50,10 +50,10 @@ def launch(allocations: dict[str, Any], **root: Any) -> Deployment:
 def test_service_that_exits_with_0_completes_while_others_keep_running(policy: str) -> None:
     deployment = launch({"web": service("always"), "seed": service(policy, depends_on=["web"])})
     web, seed = deployment.allocations.get(name="web"), deployment.allocations.get(name="seed")
-    world.started(web)
+    factories.started(web)
     deployment_advance(deployment.pk)
-    world.started(seed)
-    world.report_ended(seed, "completed")
+    factories.started(seed)
+    factories.report_ended(seed, "completed")
     assert deployment_advance(deployment.pk) == states.RUNNING
     seed.refresh_from_db()
     assert (seed.status, seed.reason, bool(seed.execution_id)) == (Status.COMPLETED, "completed", True)
@@ -65,12 +65,12 @@ def test_service_that_exits_with_0_completes_while_others_keep_running(policy: s
 def test_on_failure_service_restarts_until_it_completes() -> None:
     deployment = launch({"seed": service("on-failure")})
     seed = deployment.allocations.get()
-    world.started(seed)
-    world.report_ended(seed, "exit_code", 1)
+    factories.started(seed)
+    factories.report_ended(seed, "exit_code", 1)
     seed.refresh_from_db()
     assert (seed.status, seed.attempt) == (Status.PENDING, 2)
-    world.started(seed)
-    world.report_ended(seed, "completed")
+    factories.started(seed)
+    factories.report_ended(seed, "completed")
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -79,9 +79,9 @@ def test_supervisor_restart_skips_completed_services() -> None:
     group = {"strategy": "AllForOne", "allocations": ["web", "seed"]}
     deployment = launch({"web": service("always"), "seed": service("on-failure")}, supervisor=group)
     for row in deployment.allocations.all():
-        world.started(row)
-    world.report_ended(deployment.allocations.get(name="seed"), "completed")
-    world.report_ended(deployment.allocations.get(name="web"), "exit_code", 1)
+        factories.started(row)
+    factories.report_ended(deployment.allocations.get(name="seed"), "completed")
+    factories.report_ended(deployment.allocations.get(name="web"), "exit_code", 1)
     assert dict(deployment.allocations.values_list("name", "status")) == {
         "web": Status.PENDING,
         "seed": Status.COMPLETED,
@@ -93,8 +93,8 @@ def test_supervisor_restart_skips_completed_services() -> None:
 def test_always_policy_restarts_a_service_after_exit_code_0(policy: str) -> None:
     deployment = launch({"web": service(policy)})
     web = deployment.allocations.get()
-    world.started(web)
-    world.report_ended(web, "completed")
+    factories.started(web)
+    factories.report_ended(web, "completed")
     web.refresh_from_db()
     assert (web.status, web.attempt) == (Status.PENDING, 2)
 
@@ -115,7 +115,7 @@ def test_compose_restart_policy_decides_whether_a_service_may_complete() -> None
     [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10.0", "service"), ("1.0.0", "service")],
 )
 def test_on_failure_service_is_sent_to_release_0_1_as_a_task(version: str, kind: str) -> None:
-    tree = world.make_ensemble({"web": service("no"), "seed": service("on-failure")})
+    tree = factories.make_ensemble({"web": service("no"), "seed": service("on-failure")})
     downgraded = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
     assert {name: spec.type for name, spec in downgraded.allocations.items()} == {
         "web": "service",

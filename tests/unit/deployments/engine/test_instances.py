@@ -22,7 +22,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.storage.volume.selectors import list_volume_mounts, map_mounting_allocations
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.engine.test_lost_machines import (
     mark_lost,
     mark_lost_long_ago,
@@ -46,7 +46,7 @@ def move(deployment: Deployment) -> Allocation:
     lose_for_good(before.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     after = deployment.allocations.get()
-    assert world.started(after)
+    assert factories.started(after)
     assert deployment_advance(deployment.pk) == states.RUNNING
     handle_node_heartbeat(before.node, timezone.now())
     return after
@@ -76,7 +76,7 @@ def test_replaced_failed_instance_does_not_fail_the_deployment(three: Three) -> 
     second = move(deployment)
     assert Deployment.objects.get().reason == ""
     desired_state.request_allocation_stop(second, actor="", name="alice")
-    world.report_ended(second, "stopped")
+    factories.report_ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -85,15 +85,15 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
     second = move(deployment)
 
     def runs_again() -> None:
-        assert world.started(second)
+        assert factories.started(second)
         assert deployment_advance(deployment.pk) == states.RUNNING
 
     desired_state.request_allocation_restart(second, actor="", name="alice")
-    world.report_ended(second, "stopped")
+    factories.report_ended(second, "stopped")
     runs_again()
     request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
-    world.report_ended(second, "stopped")
+    factories.report_ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     runs_again()
@@ -110,7 +110,7 @@ def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
     assert {row.node_id for row in compute_uncounted_usage(timezone.now())} == {first.node_id, second.node_id}
     request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
-    world.report_ended(second, "stopped")
+    factories.report_ended(second, "stopped")
     deployment_advance(deployment.pk)
     assert (
         delete_ended_deployments([deployment.pk], actor="")
@@ -127,11 +127,13 @@ def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
 def test_volume_lists_an_unplaced_allocation_once(three: Three) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
-    tree = world.make_ensemble({"one": world.make_allocation("service", volume=[volume])}, nodes=nodes)
-    deployment = world.submit_ensemble(three[0], world.make_owner(), tree)
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service", volume=[volume])}, nodes=nodes
+    )
+    deployment = factories.submit_ensemble(three[0], factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
     rows = Volume.objects.create(node=row.node, owner=row.owner, folder="alice", name="rows")
     Node.objects.update(draining_at=timezone.now())
@@ -203,15 +205,17 @@ def test_retention_keeps_only_the_newest_replaced_instances(
 @pytest.mark.parametrize("others", [[], ["db"]])
 @pytest.mark.parametrize("has_init", [False, True])
 def test_timeline_does_not_count_a_failed_start_as_started(others: list[str], has_init: bool) -> None:
-    ensemble = world.make_ensemble({name: world.make_allocation("service") for name in ("broken", *others)})
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), ensemble)
+    ensemble = factories.make_ensemble(
+        {name: factories.make_allocation("service") for name in ("broken", *others)}
+    )
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), ensemble)
     deployment_advance(deployment.pk)
     for name in others:
-        world.started(deployment.allocations.get(name=name))
+        factories.started(deployment.allocations.get(name=name))
     if has_init:  # it starts, and only then looks for the command
-        world.started(deployment.allocations.get(name="broken"))
+        factories.started(deployment.allocations.get(name="broken"))
         deployment_advance(deployment.pk)
-    world.report_ended(deployment.allocations.get(name="broken"), "start_failed", None)
+    factories.report_ended(deployment.allocations.get(name="broken"), "start_failed", None)
     deployment_advance(deployment.pk)
     starts = deployment.events.filter(text__endswith=" started").values_list("text", flat=True)
     assert list(starts) == [f"here.{name} started" for name in others]

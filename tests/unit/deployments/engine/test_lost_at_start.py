@@ -15,8 +15,8 @@ from deployments.remote.rules.leases import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STA
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.rules import states
 from node.peers.rules.delivery import Unreachable
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     WHOLE,
     FakeProvider,
     again,
@@ -29,8 +29,8 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.deployments.played_site import simulate_silence as silent_for
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments.fake_provider import simulate_silence as silent_for
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 MOMENT = timedelta(seconds=1)
@@ -68,7 +68,7 @@ def test_site_lost_after_its_commit_is_replaced_once_its_lease_has_expired(
 def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite, there: FakeProvider) -> None:
     offer_capacity(here)
     there.states = {"one": "pending"}
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
@@ -77,7 +77,7 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite,
     collect_bids(deployment)
     step_parts(deployment)
     own = Allocation.objects.get(name="two")
-    world.started(own)
+    factories.started(own)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_reason="asked for by root")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
@@ -87,7 +87,7 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite,
     own.refresh_from_db()
     assert not own.restart_why
     assert (own.status, own.stopping, BidRequest.objects.count()) == ("running", True, 1)
-    world.report_ended(own, "stopped", None)
+    factories.report_ended(own, "stopped", None)
     deployment_advance(deployment.pk)
     # It has ended what it had, so it may bid again.
     assert BidRequest.objects.latest("pk").asked == [there.other.did]
@@ -96,7 +96,7 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite,
     step_parts(deployment)
     own = deployment.allocations.get(name="two")
     assert (own.attempt, bool(own.execution_id)) == (2, True)
-    world.started(own)
+    factories.started(own)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
@@ -172,7 +172,7 @@ def test_silent_site_with_a_completed_part_does_not_delay_completion(
     here: LocalSite, there: FakeProvider
 ) -> None:
     there.states = {"one": "pending"}
-    deployment = submit_deployment(here, allocations={"one": world.make_allocation()})
+    deployment = submit_deployment(here, allocations={"one": factories.make_allocation()})
     collect_bids(deployment)
     step_parts(deployment)
     Allocation.objects.update(status="completed")
@@ -186,7 +186,7 @@ def test_lost_site_restarts_the_launch_only_if_its_part_is_unfinished(
 ) -> None:
     there.states = {"one": "completed" if completed else "running"}
     offer_capacity(here)
-    allocations = {name: world.make_allocation() for name in ("one", "two")}
+    allocations = {name: factories.make_allocation() for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
@@ -216,7 +216,7 @@ def test_rounds_without_a_lost_site_do_not_count_towards_the_retry_limit(
 
 def submit_to_two_sites(here: LocalSite) -> tuple[Deployment, Part]:
     """Return a deployment whose bids are decided, and the part of a second site, whose answers the test writes."""
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}}
     deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
     collect_bids(deployment)

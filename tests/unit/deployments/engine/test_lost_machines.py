@@ -24,7 +24,7 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from node.models import Node, Reservation
 from node.workers.services import mark_node_offline
-from tests.unit.deployments import updating, world
+from tests.support.deployments import factories, updates
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
@@ -34,8 +34,8 @@ GONE = timedelta(seconds=NUMBERS.part_lost_s + 1)
 @pytest.fixture
 def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
     """The host, which offers hardly anything, and two further machines that have been seen just now."""
-    host = world.make_node(cpu_centicores=1)
-    further = world.make_node(), world.make_node()
+    host = factories.make_node(cpu_centicores=1)
+    further = factories.make_node(), factories.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in further:
         handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -43,14 +43,14 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
 
 
 def start_deployment(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service")},
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service")},
         nodes={"here": {"allocations": ["one"], "failure_recovery": "redeploy"} | node},
     )
-    deployment = world.submit_ensemble(host, world.make_owner(), tree)
+    deployment = factories.submit_ensemble(host, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment, deployment.allocations.get()
 
@@ -80,7 +80,7 @@ def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(
     assert (again.node_id, again.attempt, bool(again.execution_id)) == (other, 2, True)
     assert again.execution_id == build_execution_id(again) != row.execution_id
     assert list(Reservation.objects.values_list("node_id", flat=True)) == [other]
-    world.started(again)
+    factories.started(again)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert list_lost_node_deployments(timezone.now()) == []
     timeline = list(deployment.events.values_list("text", flat=True))
@@ -133,7 +133,7 @@ def test_attempt_killed_by_fencing_is_restarted(
     deployment, row = start_deployment(three[0])
     mark_lost(row.node)
     handle_node_heartbeat(row.node, timezone.now())
-    world.report_ended(row, "cut_off", 137)
+    factories.report_ended(row, "cut_off", 137)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("pending", 2)
     assert deployment_advance(deployment.pk) == states.RUNNING
@@ -194,7 +194,7 @@ def test_leased_job_fails_when_its_machine_is_lost(
     whole: bool,
 ) -> None:
     deployment, row = start_deployment(three[0])
-    convert_to_job(row, world.make_owner("another site"), 30.0, whole=whole)
+    convert_to_job(row, factories.make_owner("another site"), 30.0, whole=whole)
     mark_lost(row.node)
     assert list_lost_node_deployments(timezone.now()) == []
     mark_lost_long_ago(row.node)
@@ -209,15 +209,15 @@ def test_leased_job_fails_when_its_machine_is_lost(
 @pytest.mark.parametrize("whole", [False, True])
 def test_unleased_job_waits_for_its_lost_machine(three: tuple[Node, Node, Node], whole: bool) -> None:
     deployment, row = start_deployment(three[0], failure_recovery="stay_down")
-    convert_to_job(row, world.make_owner("another site"), 0.0, whole=whole)
+    convert_to_job(row, factories.make_owner("another site"), 0.0, whole=whole)
     mark_lost(row.node)
     mark_lost_long_ago(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
 def build_movable_service(version: int, cores: float = 0.25) -> dict[str, Any]:
-    ensemble = updating.make_service_ensemble(
-        web=updating.make_service(version, cores=cores, update={"order": "stop-first"})
+    ensemble = updates.make_service_ensemble(
+        web=updates.make_service(version, cores=cores, update={"order": "stop-first"})
     )
     ensemble["nodes"]["here"]["failure_recovery"] = "redeploy"
     return ensemble
@@ -225,12 +225,12 @@ def build_movable_service(version: int, cores: float = 0.25) -> dict[str, Any]:
 
 def lower_quota_during_update(host: Node, cores: float = 0.25) -> tuple[Deployment, Allocation]:
     """Return a deployment whose old instance has stopped, and its new instance, which is about to start."""
-    deployment = world.submit_ensemble(host, world.make_owner(), build_movable_service(1))
-    updating.run_until_settled(deployment)
-    updating.change_ensemble(deployment, build_movable_service(2, cores))
+    deployment = factories.submit_ensemble(host, factories.make_owner(), build_movable_service(1))
+    updates.run_until_settled(deployment)
+    updates.change_ensemble(deployment, build_movable_service(2, cores))
     starting = deployment.instances.filter(version__number=2, desired="run").exclude(execution_id="")
     while deployment_advance(deployment.pk) and not starting.exists():
-        assert updating.run_worker_step(deployment)
+        assert updates.run_worker_step(deployment)
     set_quota(deployment.owner, {"cpu_centicores": 1})
     return deployment, starting.get()
 
@@ -241,7 +241,7 @@ def test_update_above_a_lowered_quota_survives_the_loss_of_its_machine(three) ->
     mark_lost_long_ago(lost.node)
     for _round in ("its former machine", "any machine"):
         deployment.bid_requests.update(created_at=timezone.now() - LATE)  # skips the pause between rounds
-        updating.run_until_settled(deployment)
+        updates.run_until_settled(deployment)
     instance = deployment.allocations.get()
     assert (instance.status, instance.workload.image) == ("running", "web:2")
     assert instance.node != lost.node
@@ -250,6 +250,6 @@ def test_update_above_a_lowered_quota_survives_the_loss_of_its_machine(three) ->
 @pytest.mark.parametrize(("cores", "images"), [(0.25, ["web:1"]), (0.1, [])])
 def test_failed_update_above_a_lowered_quota_rolls_back_unless_that_needs_more(three, cores, images) -> None:
     deployment, failing = lower_quota_during_update(three[0], cores)
-    world.report_ended(failing, "start_failed", None)
-    updating.run_until_settled(deployment)
+    factories.report_ended(failing, "start_failed", None)
+    updates.run_until_settled(deployment)
     assert [row.workload.image for row in deployment.instances.filter(status="running")] == images

@@ -18,7 +18,7 @@ from deployments.models import Allocation, Deployment, Part
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
-from tests.unit.deployments.world import (
+from tests.support.deployments.factories import (
     make_allocation,
     make_node,
     make_owner,

@@ -22,8 +22,8 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.reports import report_prepared
-from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 PORT = {"ports": [{"public": 18080, "private": 80, "allocation": "web"}]}
@@ -38,10 +38,10 @@ class Shop:
 
     def submit(self, cores: float = 2, kind: str = "service", **options: Any) -> Deployment:
         execution = {"type": "docker", "image": "web", "keep_container": True}
-        web = world.make_allocation(kind, executor="docker", execution=execution, volumes=[DATA])
+        web = factories.make_allocation(kind, executor="docker", execution=execution, volumes=[DATA])
         web["resources"]["cpu"] = {"cores": cores}
-        tree = world.make_ensemble({"web": web}, nodes={"here": {"allocations": ["web"]} | PORT})
-        return step(world.submit_ensemble(self.node, self.owner, tree, name="shop", **options))
+        tree = factories.make_ensemble({"web": web}, nodes={"here": {"allocations": ["web"]} | PORT})
+        return step(factories.submit_ensemble(self.node, self.owner, tree, name="shop", **options))
 
     def replace(self, **options: Any) -> Deployment:
         return self.submit(replace_same=True, **options)
@@ -70,7 +70,7 @@ def step(row: Deployment) -> Deployment:
 
 def finish_start(row: Deployment) -> Deployment:
     assert is_starting(step(row))
-    assert world.started(row.allocations.get())
+    assert factories.started(row.allocations.get())
     assert step(row).status == states.RUNNING
     return reload(row)
 
@@ -82,13 +82,13 @@ def finish_preparation(row: Deployment) -> Deployment:
 
 def finish_stop(row: Deployment) -> Deployment:
     assert step(row).stopping
-    world.report_ended(row.allocations.get(), "stopped")
+    factories.report_ended(row.allocations.get(), "stopped")
     assert step(row).status == states.COMPLETED
     return reload(row)
 
 
 def fail_on_missing_image(row: Deployment) -> Deployment:
-    world.report_ended(row.allocations.get(), "image_missing", None)
+    factories.report_ended(row.allocations.get(), "image_missing", None)
     assert step(row).status == states.FAILED
     return reload(row)
 
@@ -105,7 +105,7 @@ def keeps_running(row: Deployment) -> bool:
 @pytest.fixture
 def shop(monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return Shop(world.make_node(), ensure_user_identity(create_user("alice")))
+    return Shop(factories.make_node(), ensure_user_identity(create_user("alice")))
 
 
 @pytest.fixture
@@ -230,8 +230,8 @@ def test_the_old_one_runs_while_the_new_one_is_queued(shop: Shop) -> None:
     old = finish_start(shop.submit(cores=1))
     other = finish_start(
         step(
-            world.submit_ensemble(
-                shop.node, shop.owner, world.make_ensemble({"one": world.make_allocation("service")})
+            factories.submit_ensemble(
+                shop.node, shop.owner, factories.make_ensemble({"one": factories.make_allocation("service")})
             )
         )
     )
@@ -285,8 +285,8 @@ def test_restarted_predecessor_regains_its_publication_after_a_failed_replacemen
 
 def test_predecessor_cannot_start_while_its_successor_has_its_unnamed_volume(shop: Shop) -> None:
     def version(**options: Any) -> Deployment:
-        tree = world.make_ensemble({"db": world.make_allocation("service")})
-        return step(world.submit_ensemble(shop.node, shop.owner, tree, name="shop", **options))
+        tree = factories.make_ensemble({"db": factories.make_allocation("service")})
+        return step(factories.submit_ensemble(shop.node, shop.owner, tree, name="shop", **options))
 
     def claim_volume(row: Deployment) -> str:
         return claim_unnamed_volumes(row.allocations.get(), ["/data"], str)["/data"]
@@ -314,7 +314,7 @@ def test_the_containers_of_a_replaced_version_no_longer_count_as_disk(shop: Shop
     row = old.allocations.get()
     KeptContainer.objects.create(
         node=shop.node, allocation_id=row.pk, owner=shop.owner, deployment_id=old.pk, executor="docker",
-        size_bytes=world.GIB, measured_at=row.created_at,
+        size_bytes=factories.GIB, measured_at=row.created_at,
     )  # fmt: skip
     finish_preparation(shop.replace())
     finish_stop(old)

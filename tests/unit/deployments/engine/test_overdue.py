@@ -12,24 +12,24 @@ from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
 from deployments.spec.ensemble.document import deserialize_ensemble
-from tests.unit.deployments import updating, world
+from tests.support.deployments import factories, updates
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(("kind", "end"), [("service", states.COMPLETED), ("task", states.FAILED)])
 def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> None:
-    node = world.make_node()
-    tree = world.make_ensemble({"one": world.make_allocation(kind)}, max_runtime="1h")
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    node = factories.make_node()
+    tree = factories.make_ensemble({"one": factories.make_allocation(kind)}, max_runtime="1h")
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
     now = timezone.now()
     assert stop_overdue_deployments(node, now + timedelta(minutes=59)) == 0
     assert stop_overdue_deployments(node, now + timedelta(minutes=61)) == 1
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    world.report_ended(row, "stopped", None)
+    factories.report_ended(row, "stopped", None)
     assert deployment_advance(deployment.pk) == end
     deployment.refresh_from_db()
     assert ("max_runtime" in deployment.reason) == (end == states.FAILED)
@@ -37,31 +37,31 @@ def test_deployment_stops_only_after_its_max_runtime(kind: str, end: str) -> Non
 
 @pytest.mark.django_db
 def test_max_runtime_applies_during_a_paused_update() -> None:
-    node, limit = world.make_node(), {"max_runtime": "1h"}
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), updating.make_service_ensemble(web=updating.make_service()) | limit
+    node, limit = factories.make_node(), {"max_runtime": "1h"}
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), updates.make_service_ensemble(web=updates.make_service()) | limit
     )
-    updating.run_until_settled(deployment)
-    updating.change_ensemble(
-        deployment, updating.make_service_ensemble(web=updating.make_service(2)) | limit, canary=1
+    updates.run_until_settled(deployment)
+    updates.change_ensemble(
+        deployment, updates.make_service_ensemble(web=updates.make_service(2)) | limit, canary=1
     )
-    updating.run_until_settled(deployment)
+    updates.run_until_settled(deployment)
     assert deployment.status == states.UPDATING
     assert stop_overdue_deployments(node, timezone.now() + timedelta(minutes=61)) == 1
 
 
 @pytest.mark.django_db
 def test_attempt_is_overdue_after_the_max_runtime_of_its_allocation() -> None:
-    node = world.make_node()
-    limited = world.make_allocation("service", max_runtime="1h")
-    deployment = world.submit_ensemble(
+    node = factories.make_node()
+    limited = factories.make_allocation("service", max_runtime="1h")
+    deployment = factories.submit_ensemble(
         node,
-        world.make_owner(),
-        world.make_ensemble({"one": limited, "two": world.make_allocation("service")}),
+        factories.make_owner(),
+        factories.make_ensemble({"one": limited, "two": factories.make_allocation("service")}),
     )
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        world.started(row)
+        factories.started(row)
     row = deployment.allocations.get(name="one")
     assert row.started_at is not None
     assert list_overdue_attempts(node, row.started_at + timedelta(minutes=59)) == []
@@ -79,6 +79,8 @@ def test_shorter_max_runtime_of_ensemble_and_request_applies(
     own: str | None, asked: float | None, holds: float
 ) -> None:
     root = {"max_runtime": own} if own else {}
-    tree = world.make_ensemble({"one": world.make_allocation("service")}, **root)
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree, max_runtime_s=asked)
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")}, **root)
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), tree, max_runtime_s=asked
+    )
     assert deserialize_ensemble(deployment.ensemble).max_runtime_s == holds

@@ -18,8 +18,8 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding
 from node.peers.exclusions import record_agreement_end
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     FakeProvider,
     again,
     collect_bids,
@@ -32,7 +32,7 @@ from tests.unit.deployments.played_site import (
     step_parts,
     whole_only,
 )
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 MOMENT = timedelta(seconds=1)
@@ -127,7 +127,7 @@ def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakePro
 
 @whole_only
 def test_lost_legacy_part_is_redeployed_as_a_whole(here: LocalSite, there: FakeProvider) -> None:
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"]},
@@ -144,7 +144,7 @@ def test_lost_legacy_part_is_redeployed_as_a_whole(here: LocalSite, there: FakeP
 
 def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
     """Return a deployment of which `one` was placed here, and `two` waits for the lost site that it is pinned to."""
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"], "peer": there.peer_id},
@@ -152,14 +152,14 @@ def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
     there.states = {"one": "running", "two": "running"}
     deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
     Onboarding.objects.create(
-        node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
+        node=here.node, cpu_centicores=100, ram_bytes=factories.GIB, disk_bytes=10 * factories.GIB
     )
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
     lose_sites(deployment)
     collect_bids(deployment)
     row = deployment.instances.exclude(desired="retire").get()
     assert (row.name, row.node, bool(row.execution_id)) == ("one", here.node, True)
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.UPDATING
     return deployment
@@ -216,7 +216,7 @@ def test_site_is_leased_until_it_confirms_the_start(here: LocalSite, there: Fake
 def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(
     here: LocalSite, there: FakeProvider
 ) -> None:
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
         "m": {"allocations": ["two"]},
@@ -352,9 +352,9 @@ def test_completed_task_is_redeployed_only_with_its_ensemble_node(
     here: LocalSite, there: FakeProvider
 ) -> None:
     allocations = {
-        "one": world.make_allocation(),
-        "two": world.make_allocation(),
-        "three": world.make_allocation("service"),
+        "one": factories.make_allocation(),
+        "two": factories.make_allocation(),
+        "three": factories.make_allocation("service"),
     }
     nodes = {
         "n": {"allocations": ["one", "three"], "failure_recovery": "redeploy"},

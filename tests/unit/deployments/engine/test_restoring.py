@@ -20,8 +20,8 @@ from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
 from node.statements.presence import MachineOnline
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     FakeProvider,
     again,
     collect_bids,
@@ -33,7 +33,7 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIMIT_S = 60.0
@@ -97,18 +97,18 @@ def test_deployment_stuck_in_provisioning_is_placed_again_if_a_timeout_is_set(
 ) -> None:
     set_limits(monkeypatch, restore_provisioning_s=limit_s)
     offer_capacity(here)
-    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
-    deployment = world.submit_ensemble(here.node, here.root, tree)
+    tree = factories.make_ensemble({name: factories.make_allocation("service") for name in ("one", "two")})
+    deployment = factories.submit_ensemble(here.node, here.root, tree)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     instance = Allocation.objects.get(name="one")
-    world.started(instance)
+    factories.started(instance)
     simulate_restart(here, deployment, LIMIT_S + 1)
     assert deployment_advance(deployment.pk) == (states.PREPARING if limit_s else states.PROVISIONING)
     instance.refresh_from_db()
     assert instance.stopping is bool(limit_s)
     if limit_s:
         for row in Allocation.objects.exclude(status="terminated"):
-            world.report_ended(row, "stopped", None)
+            factories.report_ended(row, "stopped", None)
         assert deployment_advance(deployment.pk) == states.PROVISIONING
         assert again(deployment).attempt == 2
         assert set(deployment.allocations.values_list("status", "desired")) == {("pending", "run")}
@@ -119,8 +119,8 @@ def test_failed_deployment_is_not_retried_after_a_restart(
 ) -> None:
     set_limits(monkeypatch, restore_provisioning_s=LIMIT_S)
     offer_capacity(here)
-    deployment = world.submit_ensemble(
-        here.node, here.root, world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        here.node, here.root, factories.make_ensemble({"one": factories.make_allocation()})
     )
     deployment_advance(deployment.pk)
     Allocation.objects.update(status="failed", reason="exit_code")
@@ -148,7 +148,7 @@ def test_deployment_on_a_silent_site_fails_if_a_timeout_is_set(
 
 def test_abandoned_site_is_reported_once_while_the_rest_runs(here: LocalSite, there: FakeProvider) -> None:
     offer_capacity(here)
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "peer": there.peer_id},
         "m": {"allocations": ["two"], "peer": here.node.peer_id},
@@ -156,7 +156,7 @@ def test_abandoned_site_is_reported_once_while_the_rest_runs(here: LocalSite, th
     deployment = submit_deployment(here, allocations=allocations, nodes=nodes)
     collect_bids(deployment)
     step_parts(deployment)
-    world.started(Allocation.objects.get(name="two"))
+    factories.started(Allocation.objects.get(name="two"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     gone = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
     Part.objects.update(heard_at=gone, lost_at=gone)

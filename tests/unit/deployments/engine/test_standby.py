@@ -29,16 +29,16 @@ from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
-from tests.unit.deployments import world
-from tests.unit.deployments.engine.test_instances import Three, lose_for_good
-from tests.unit.deployments.engine.test_lost_machines import mark_lost, three
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
     run_worker_step,
 )
+from tests.unit.deployments.engine.test_instances import Three, lose_for_good
+from tests.unit.deployments.engine.test_lost_machines import mark_lost, three
 
 __all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -52,7 +52,7 @@ def shop(version: int = 1, redundancy: int = 1, peer: str = "", **more: Any) -> 
 
 
 def start_shop(host: Node, **options: Any) -> Deployment:
-    deployment = world.submit_ensemble(host, world.make_owner(), shop(**options))
+    deployment = factories.submit_ensemble(host, factories.make_owner(), shop(**options))
     run_until_settled(deployment)
     assert deployment.status == states.RUNNING
     return deployment
@@ -167,7 +167,7 @@ def test_deployment_runs_with_a_missing_standby_and_reports_it_once(three: Three
         skip_round_pause(deployment)
     assert (deployment.attempt, deployment.bid_requests.count()) == (rounds + 3, 3)
     assert timeline(deployment).count(deployment.reason) == 1
-    handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
+    handle_node_heartbeat(factories.make_node(), timezone.now(), starting=True)
     skip_round_pause(deployment)
     assert (
         len({instance.node for instance in list_spares(deployment)} - {get_primary_node(deployment)}),
@@ -176,17 +176,17 @@ def test_deployment_runs_with_a_missing_standby_and_reports_it_once(three: Three
 
 
 def test_single_machine_site_reports_why_it_has_no_standby() -> None:
-    deployment = start_shop(world.make_node())
+    deployment = start_shop(factories.make_node())
     assert deployment.reason == "here has 0 of 1 standby: no other machine bids"
     assert list_advanceable_deployments(deployment.orchestrator, timezone.now()) == [deployment.pk]
 
 
 def test_machine_that_fails_to_prepare_a_standby_is_skipped_for_one_round(three: Three) -> None:
-    deployment = world.submit_ensemble(three[0], world.make_owner(), shop())
+    deployment = factories.submit_ensemble(three[0], factories.make_owner(), shop())
     while deployment_advance(deployment.pk) != states.RUNNING:
         run_worker_step(deployment)
     broken = list_spares(deployment)[0]
-    world.report_ended(broken, "image_missing", None)
+    factories.report_ended(broken, "image_missing", None)
     run_until_settled(deployment)
     skip_round_pause(deployment)
     assert (deployment.status, list_spares(deployment)) == (states.RUNNING, [])
@@ -218,7 +218,7 @@ def test_failed_update_rolls_back_without_using_the_standby(three: Three) -> Non
     while not (begun := deployment.allocations.filter(version__number=2).exclude(execution_id="")):
         run_worker_step(deployment)
         deployment_advance(deployment.pk)
-    world.report_ended(begun[0], "exit_code", 1)
+    factories.report_ended(begun[0], "exit_code", 1)
     run_until_settled(deployment)
     assert (deployment.version.number, get_primary_node(deployment), list_spares(deployment)) == (
         1,
@@ -228,7 +228,7 @@ def test_failed_update_rolls_back_without_using_the_standby(three: Three) -> Non
 
 
 def test_changing_redundancy_replaces_no_running_instance(three: Three) -> None:
-    handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
+    handle_node_heartbeat(factories.make_node(), timezone.now(), starting=True)
     deployment = start_shop(three[0])
     serving = list(deployment.allocations)
     for number in (2, 1):
@@ -250,14 +250,14 @@ def test_stop_releases_standbys_and_start_recreates_them(three: Three) -> None:
 def test_workload_failure_does_not_activate_the_standby(three: Three) -> None:
     deployment = start_shop(three[0])
     for instance in deployment.allocations:
-        world.report_ended(instance, "exit_code", 1)
+        factories.report_ended(instance, "exit_code", 1)
     run_until_settled(deployment)
     assert (deployment.status, Reservation.objects.count()) == (states.FAILED, 0)
 
 
 def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
     deployment = start_shop(three[0])
-    drained, further = list_spares(deployment)[0].node, world.make_node()
+    drained, further = list_spares(deployment)[0].node, factories.make_node()
     handle_node_heartbeat(further, timezone.now(), starting=True)
     mark_node_draining(drained, reason="a new disk", actor="", now=timezone.now())
     assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
@@ -269,7 +269,7 @@ def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
 def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
     (warning,) = parse_submitted_file(shop(volumes=DATA)).parsed.all_warnings
     assert warning.message.startswith("a standby of here will not have what was written to /rows of db: ")
-    deployment = world.submit_ensemble(three[0], world.make_owner(), shop(volumes=DATA))
+    deployment = factories.submit_ensemble(three[0], factories.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
     run_until_settled(deployment)
     assert (get_primary_node(deployment), {instance.node for instance in list_spares(deployment)}) == (
@@ -287,7 +287,7 @@ def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
 
 
 def test_move_is_refused_while_an_activated_standby_has_not_started(three: Three) -> None:
-    deployment = world.submit_ensemble(three[0], world.make_owner(), shop(volumes=DATA))
+    deployment = factories.submit_ensemble(three[0], factories.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
     run_until_settled(deployment)
     lose_for_good(three[1])
@@ -298,15 +298,15 @@ def test_move_is_refused_while_an_activated_standby_has_not_started(three: Three
 
 
 def test_the_quota_counts_standbys(three: Three) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     set_quota(owner, {"cpu_centicores": 75})
     with pytest.raises(Refusal, match="cores"):
-        world.submit_ensemble(three[0], owner, shop())
+        factories.submit_ensemble(three[0], owner, shop())
 
 
 def test_plan_and_price_count_only_placed_standbys(three: Three) -> None:
     Node.objects.update(price=Rates.parse({"currency": "EUR", "core": "2"}).document())
-    plan = plan_placement(owner=world.make_owner(), node=three[0], ensemble=shop(redundancy=2))
+    plan = plan_placement(owner=factories.make_owner(), node=three[0], ensemble=shop(redundancy=2))
     assert plan.placeable
     assert [warning.message for warning in plan.warnings] == [
         "here would have 1 of 2 standbys, as no further machine bids"

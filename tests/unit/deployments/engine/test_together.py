@@ -16,14 +16,14 @@ from deployments.models import Allocation, BidRequest, Deployment, Update
 from deployments.operations.change.scale import build_scale_change
 from deployments.rules import states
 from node.outside import OUTSIDE
-from tests.support.reports import get_due_instance, report_prepared
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
 )
+from tests.support.reports import get_due_instance, report_prepared
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ALICE = {"actor": "", "name": "alice"}
@@ -41,8 +41,8 @@ def group(version: int = 1, **more: Any) -> dict[str, Any]:
 
 
 def submit(ensemble: dict[str, Any]) -> Deployment:
-    first, *_ = (world.make_node() for _ in range(3))
-    row = world.submit_ensemble(first, world.make_owner(), ensemble)
+    first, *_ = (factories.make_node() for _ in range(3))
+    row = factories.submit_ensemble(first, factories.make_owner(), ensemble)
     deployment_advance(row.pk)
     return row
 
@@ -78,7 +78,7 @@ def list_running() -> list[tuple[str, int]]:
 
 def fail_instance(row: Deployment, name: str, cause: str = "exit_code") -> None:
     """Fail an instance, and skip the backoff."""
-    world.report_ended(get_instance(name), cause, 1)
+    factories.report_ended(get_instance(name), cause, 1)
     skip_pauses(row)
 
 
@@ -118,7 +118,7 @@ def test_no_replica_starts_before_the_last_one_is_prepared() -> None:
 def test_no_replica_starts_if_one_cannot_be_prepared() -> None:
     row = submit(group())
     prepare(row, "train-1", "train-2")
-    world.report_ended(get_instance("train-3"), "image_missing", None)
+    factories.report_ended(get_instance("train-3"), "image_missing", None)
     run_until_settled(row)
     assert (row.status, Allocation.objects.filter(started_at__isnull=False).count()) == (states.FAILED, 0)
 
@@ -127,7 +127,7 @@ def test_replicas_on_one_machine_get_dns_names_before_they_are_up() -> None:
     row = submit(group(spread=False, type="service"))
     prepare(row, "train-1", "train-2", "train-3")
     for instance in Allocation.objects.all():
-        world.started(instance)
+        factories.started(instance)
     assert len(load_name_layout(get_instance("train-1").node_id, row.pk).named) == 3
 
 
@@ -140,14 +140,14 @@ def test_a_failed_replica_ends_its_group() -> None:
 
 def test_a_completed_replica_leaves_the_others_running() -> None:
     row = launch(group())
-    world.report_ended(get_instance("train-2"), "completed")
+    factories.report_ended(get_instance("train-2"), "completed")
     run_until_settled(row)
     assert (row.status, list_running()) == (states.RUNNING, [("train-1", 1), ("train-3", 1)])
 
 
 def test_retry_reruns_the_whole_group_including_completed_replicas() -> None:
     row = launch(group(retry=1))
-    world.report_ended(get_instance("train-1"), "completed")
+    factories.report_ended(get_instance("train-1"), "completed")
     fail_instance(row, "train-2")
     assert (row.status, list_running()) == (states.RUNNING, [("train-1", 2), ("train-2", 2), ("train-3", 2)])
     fail_instance(row, "train-3")
@@ -157,7 +157,7 @@ def test_retry_reruns_the_whole_group_including_completed_replicas() -> None:
 def test_service_group_respects_backoff_and_restart_limit() -> None:
     restart = {"max": 2, "within": "1h", "backoff": "5s"}
     row = launch(group(type="service", failure_recovery="one_for_one", restart=restart))
-    world.report_ended(get_instance("train-1"), "exit_code", 1)
+    factories.report_ended(get_instance("train-1"), "exit_code", 1)
     run_until_settled(row)
     assert (row.status, list_running(), row.attempt) == (states.UPDATING, [], 1)
     fail_instance(row, "train-1")
@@ -180,7 +180,7 @@ def test_restarting_one_replica_stops_all_before_any_starts() -> None:
         get_instance("train-3"), **ALICE
     )  # as after a change of their secret
     for name in ("train-1", "train-2"):
-        world.report_ended(get_instance(name), "stopped")
+        factories.report_ended(get_instance(name), "stopped")
     deployment_advance(row.pk)
     assert Allocation.objects.count() == 3
     run_until_settled(row)
@@ -202,7 +202,7 @@ def test_stop_and_start_of_one_replica_apply_to_the_group() -> None:
 
 def test_starting_a_failed_deployment_runs_its_completed_replicas_too() -> None:
     row = launch(group())
-    world.report_ended(get_instance("train-1"), "completed")
+    factories.report_ended(get_instance("train-1"), "completed")
     fail_instance(row, "train-2")
     assert len(desired_state.start_ended_deployment(row.pk, now=timezone.now(), **ALICE)) == 3
 
@@ -217,7 +217,7 @@ def test_update_stops_all_replicas_once_all_successors_are_prepared(canary: int)
     prepare(row, "train-3")
     for old in Allocation.objects.filter(desired="retire").order_by("name"):
         assert not Allocation.objects.filter(round=2, desired="run").exists()
-        world.report_ended(old, "stopped")
+        factories.report_ended(old, "stopped")
         deployment_advance(row.pk)
     assert Allocation.objects.filter(round=2, desired="run").count() == 3
 
@@ -278,7 +278,7 @@ def test_an_allocation_stands_by_until_a_task_on_another_machine_has_completed()
         {"db"},
         "standby",
     )
-    world.report_ended(get_instance("db"), "completed")
+    factories.report_ended(get_instance("db"), "completed")
     run_until_settled(row)
     assert (row.status, list_dispatched()) == (states.RUNNING, {"web", "proxy"})
 
@@ -292,6 +292,6 @@ def test_an_allocation_never_starts_if_the_task_on_another_machine_fails() -> No
 
 def test_group_without_retries_starts_again_after_a_gpu_fault() -> None:
     deployment = launch(group())
-    world.report_ended(get_instance("train-1"), "gpu_failed", 1)
+    factories.report_ended(get_instance("train-1"), "gpu_failed", 1)
     fail_instance(deployment, "train-2")
     assert list_running() == [(f"train-{number}", 2) for number in (1, 2, 3)]

@@ -19,14 +19,14 @@ from deployments.placement.bids.services.bidding import compute_demand
 from deployments.rules import states
 from deployments.rules.versions import extract_allocations
 from node.outside import OUTSIDE
-from tests.support.reports import get_due_instance, report_prepared
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
 )
+from tests.support.reports import get_due_instance, report_prepared
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -35,8 +35,8 @@ class UpdatingDeployment:
     """A deployment whose instances are prepared, started and stopped at once, and are up when a test says so."""
 
     def __init__(self, **services: dict[str, Any]) -> None:
-        self.row = world.submit_ensemble(
-            world.make_node(cpu_centicores=400), world.make_owner(), make_service_ensemble(**services)
+        self.row = factories.submit_ensemble(
+            factories.make_node(cpu_centicores=400), factories.make_owner(), make_service_ensemble(**services)
         )
         run_until_settled(self.row)
 
@@ -53,12 +53,12 @@ class UpdatingDeployment:
         done = False
         for instance in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
             if instance.desired in states.UNWANTED:
-                done = world.report_ended(instance, "stopped")
+                done = factories.report_ended(instance, "stopped")
             elif instance.desired == "standby" and (claimed := get_due_instance(instance.pk)):
                 report_prepared(claimed)
                 done = True
             elif instance.execution_id and instance.status == "pending" and not instance.restart_at:
-                done = world.started(instance)
+                done = factories.started(instance)
         return done
 
     def running(self) -> str:
@@ -76,7 +76,7 @@ class UpdatingDeployment:
         self.step()
 
     def ends(self, name: str, cause: str = "exit_code") -> None:
-        world.report_ended(self.newest(name), cause, int(cause == "exit_code"))
+        factories.report_ended(self.newest(name), cause, int(cause == "exit_code"))
         self.step()
 
     def later(self, seconds: float) -> None:
@@ -131,7 +131,7 @@ def test_failed_successor_keeps_a_separate_log() -> None:
     shop.ends("web")
     failed = shop.newest("web")
     assert shop.row.updates.get().reasons[0]["hint"].endswith(f"here.web~{failed.round}")
-    world.report_ended(shop.row.allocations.get(), "exit_code", 1)
+    factories.report_ended(shop.row.allocations.get(), "exit_code", 1)
     assert shop.row.allocations.get().attempt == failed.attempt + 1
 
 
@@ -301,20 +301,20 @@ def test_unready_update_rolls_back_at_its_deadline() -> None:
 
 
 def test_demand_of_a_service_can_be_computed_without_its_dependencies() -> None:
-    ensemble, _ = world.parse_or_refuse(
+    ensemble, _ = factories.parse_or_refuse(
         make_service_ensemble(db=make_service(), web=make_service(depends_on=["db"]))
     )
     assert len(compute_demand(extract_allocations(ensemble, ["web"])).parts) == 1
 
 
 def test_failing_update_during_the_launch_rolls_back() -> None:
-    row = world.submit_ensemble(
-        world.make_node(),
-        world.make_owner(),
+    row = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
         make_service_ensemble(db=make_service(), web=make_service(depends_on=["db"])),
     )
     deployment_advance(row.pk)
-    world.started(db := row.allocations.get(name="db"))
+    factories.started(db := row.allocations.get(name="db"))
     change_ensemble(
         row, make_service_ensemble(db=make_service(), web=make_service(2, cores=900, depends_on=["db"]))
     )

@@ -21,11 +21,11 @@ from deployments.storage.secret.rules.registries import format_login_secret_name
 from node.actors.impact import UNKNOWN, Impact
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Onboarding, Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.unit.deployments.operations.sleep.test_sleep import make_notebook, start_notebook, unmeasured
-from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 
 __all__ = ["site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -114,7 +114,7 @@ def test_declined_role_leaves_no_cached_token(site):
 def test_smaller_offer_affects_only_work_without_another_machine(site):
     fall_asleep(start_notebook(site))
     schedule(site, make_service(cores=1.5))
-    world.make_node()
+    factories.make_node()
     recheck = start_needs_watch(AT_RISK["/dms/node/onboarding/onboard"], site.admin)
     Onboarding.objects.filter(node=site.node).update(cpu_centicores=100)
     assert [warning.startswith(SLEEPER) for warning in recheck()] == [True]
@@ -182,10 +182,10 @@ def test_deleting_an_unnamed_volume_warns_about_its_sleeping_deployment(site):
 
 
 def test_stopping_a_predecessor_warns_about_jobs_that_need_its_success(site):
-    job = world.make_ensemble({"job": world.make_allocation()})
+    job = factories.make_ensemble({"job": factories.make_allocation()})
     first = start_notebook(site, job, name="prepare")
     for name, any_end in (("train", False), ("clean", True)):
-        world.submit_ensemble(
+        factories.submit_ensemble(
             site.node, site.alice, job, name=name, after=[After(name=first.pk, any_end=any_end)]
         )
     assert collect_warnings(site.alice, "node/deployment/shutdown", ID=first.pk) == [

@@ -15,9 +15,9 @@ from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.services.received_requests import respond_to_bid_request
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import commit
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_orchestrator import commit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -27,7 +27,7 @@ def machines(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
     """The host, which tells others no address of the site, and two further machines."""
     monkeypatch.setenv("DMS_ADVERTISE", "none")
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    made = [world.make_node() for _ in range(3)]
+    made = [factories.make_node() for _ in range(3)]
     monkeypatch.setenv("DMS_NODE_ID", str(made[0].pk))
     for number, node in enumerate(made):
         handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -40,7 +40,7 @@ def tree(*places: Node) -> dict[str, Any]:
     names = [f"web{number}" for number in range(len(places))]
     return {
         "allocations": {
-            name: world.make_allocation("service", executor="docker", execution=web) for name in names
+            name: factories.make_allocation("service", executor="docker", execution=web) for name in names
         },
         "nodes": {
             f"n{name}": {
@@ -62,8 +62,8 @@ def told(row: Allocation) -> dict[str, str]:
 def test_allocations_on_machines_of_one_site_get_each_others_addresses(
     machines: list[Node], places: tuple[int, int]
 ) -> None:
-    deployment = world.submit_ensemble(
-        machines[0], world.make_owner(), tree(*(machines[number] for number in places))
+    deployment = factories.submit_ensemble(
+        machines[0], factories.make_owner(), tree(*(machines[number] for number in places))
     )
     deployment_advance(deployment.pk)
     rows = list(deployment.allocations.order_by("name"))
@@ -80,14 +80,14 @@ def test_host_machine_uses_the_published_address_of_the_site(
     machines: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
-    deployment = world.submit_ensemble(machines[0], world.make_owner(), tree(*machines[:2]))
+    deployment = factories.submit_ensemble(machines[0], factories.make_owner(), tree(*machines[:2]))
     deployment_advance(deployment.pk)
     found = told(deployment.allocations.get(name="web0"))
     assert (found["DMS_WEB0_HOST"], found["DMS_WEB1_HOST"]) == ("dms.example.org", "10.0.0.1")
 
 
 def test_commit_response_gives_the_host_address_of_each_port(machines: list[Node]) -> None:
-    other, now = world.make_owner("orchestrator"), timezone.now()
+    other, now = factories.make_owner("orchestrator"), timezone.now()
     ensemble, _ = parse_or_refuse(tree(*machines[1:]))
     respond_to_bid_request(other, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, 1), now)
     peers = {name: spec.peer for name, spec in ensemble.nodes.items()}
@@ -109,6 +109,6 @@ def test_only_a_machine_without_another_address_publishes_ports_at_loopback(
     monkeypatch: pytest.MonkeyPatch, advertised: str, measured: str, expected: str
 ) -> None:
     monkeypatch.setenv("DMS_ADVERTISE", advertised)
-    node = world.make_node()
+    node = factories.make_node()
     node.hardware["address"] = measured
     assert resolve_public_hosts([node], node) == {node.pk: expected}

@@ -18,16 +18,16 @@ from node.models import Peer
 from node.peers.selectors.machines import MachineNames
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import resolve_any_site_node
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     CHANGING,
     FakeProvider,
     collect_bids,
     offer_capacity,
     step_parts,
 )
-from tests.unit.node.doorway import LocalSite
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -40,7 +40,7 @@ def release() -> str:
 def write_ensemble(kind: str = "service", node: dict[str, Any] | None = None, **root: Any) -> str:
     nodes = {"n": {"allocations": ["one"], **(node or {})}}
     return json.dumps(
-        {"version": "V1", "allocations": {"one": world.make_allocation(kind)}, "nodes": nodes} | root
+        {"version": "V1", "allocations": {"one": factories.make_allocation(kind)}, "nodes": nodes} | root
     )
 
 

@@ -18,8 +18,8 @@ from deployments.placement.services.neighbours import NO_CAPACITY, PORT, VOLUME
 from node.machine.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
@@ -38,7 +38,9 @@ def no_probe(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def running(**services: dict[str, Any]) -> Deployment:
-    row = world.submit_ensemble(world.make_node(), world.make_owner(), make_service_ensemble(**services))
+    row = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), make_service_ensemble(**services)
+    )
     run_until_settled(row)
     return row
 
@@ -47,7 +49,7 @@ def standing_by(row: Deployment, canary: int = 0, **services: dict[str, Any]) ->
     """Change the deployment; return its new instances by name. The dry run must have foreseen their gaps."""
     row.refresh_from_db()
     fit = preview_update_fit(
-        row, world.parse_or_refuse(make_service_ensemble(**services))[0], None, timezone.now()
+        row, factories.parse_or_refuse(make_service_ensemble(**services))[0], None, timezone.now()
     )
     change_ensemble(row, make_service_ensemble(**services), canary=canary)
     deployment_advance(row.pk)
@@ -95,7 +97,7 @@ def test_capacity_of_an_ending_instance_lets_the_next_update_avoid_downtime() ->
 
 def test_dry_run_reports_the_shortage_beside_unchanged_instances() -> None:
     row = running(db=make_service(cores=1), web=make_service(cores=0.5))
-    larger = world.parse_or_refuse(
+    larger = factories.parse_or_refuse(
         make_service_ensemble(db=make_service(cores=1), web=make_service(cores=1.5))
     )[0]
     fit = preview_update_fit(row, larger, None, timezone.now())
@@ -165,7 +167,7 @@ def test_update_does_not_affect_an_allocation_with_the_same_port_on_another_prot
         made["nodes"]["here"]["ports"][1]["protocol"] = "udp"
         return made
 
-    row = world.submit_ensemble(world.make_node(), world.make_owner(), both(1))
+    row = factories.submit_ensemble(factories.make_node(), factories.make_owner(), both(1))
     run_until_settled(row)
     change_ensemble(row, both(2))
     finished(row)
@@ -211,8 +213,10 @@ def test_instance_is_placed_again_if_the_instance_it_waits_for_is_kept() -> None
 
 def test_queue_forecast_counts_the_capacity_of_an_update_once() -> None:
     limit = {"max_runtime": "60s"}
-    row = world.submit_ensemble(
-        world.make_node(), world.make_owner(), make_service_ensemble(web=make_service(1, cores=2)) | limit
+    row = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        make_service_ensemble(web=make_service(1, cores=2)) | limit,
     )
     run_until_settled(row)
     change_ensemble(row, make_service_ensemble(web=make_service(2, cores=2)) | limit)
@@ -227,7 +231,7 @@ def test_monitored_successor_restarts_without_restarting_other_services() -> Non
     new = standing_by(row, db=make_service(), web=make_service(2, failure_recovery="one_for_all"))["web"]
     run_worker_step(row)
     deployment_advance(row.pk)
-    assert world.started(new) and world.report_ended(new, "exit_code", 1)
+    assert factories.started(new) and factories.report_ended(new, "exit_code", 1)
     new.refresh_from_db()
     assert (new.status, new.restart_at is not None) == ("pending", True)
     assert [one.stopping for one in row.allocations.all()] == [False, False]

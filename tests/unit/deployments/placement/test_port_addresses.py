@@ -23,7 +23,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.translate import translate_compose
 from node.machine.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.docker.rules.container import HostSettings, build_container_document
 from workers.executors.order import ExecutionRequest
 
@@ -31,7 +31,9 @@ DOCKER = {"type": "docker", "image": "alpine:3"}
 
 
 def of(*ports: dict[str, Any]) -> dict[str, Any]:
-    tree = world.make_ensemble({"db": world.make_allocation("service", executor="docker", execution=DOCKER)})
+    tree = factories.make_ensemble(
+        {"db": factories.make_allocation("service", executor="docker", execution=DOCKER)}
+    )
     tree["nodes"]["here"]["ports"] = [{"private": 5432, "allocation": "db"} | port for port in ports]
     return tree
 
@@ -110,7 +112,7 @@ def test_port_address_reaches_the_document_manifest_and_engine() -> None:
 
 @pytest.mark.django_db
 def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     tree = of({"public": "127.0.0.1:5432"})  # within the range for the own site
     asked = RequestedEnsemble.from_ensemble(parse_ensemble(json.dumps(tree)).require_ensemble())
     assert offers(node, asked, None, owner=owner)["here"] == []
@@ -119,7 +121,7 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
     assert "outside allowed range" in reason["message"]
     # An earlier release would open the port to all: it reads this list, and no owner allows what is on it.
     assert document["Request"][0]["V1"]["Allowances"] == ["port_address"]
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     assert deployment.allocations.get().ports == [
         {"public": 5432, "private": 5432, "protocol": "tcp", "address": "127.0.0.1"}
@@ -134,9 +136,9 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
 
 @pytest.mark.django_db
 def test_same_port_number_serves_tcp_and_udp() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     tree = of({"public": 20053}, {"public": 20053, "protocol": "udp"}, {"public": 0, "private": 80})
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     ports = deployment.allocations.get().ports
     assert [(port["public"], port["protocol"]) for port in ports[:2]] == [(20053, "tcp"), (20053, "udp")]
@@ -146,10 +148,10 @@ def test_same_port_number_serves_tcp_and_udp() -> None:
 
 @pytest.mark.django_db
 def test_two_allocations_share_a_number_for_tcp_and_udp() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    tree = world.make_ensemble(
+    node, owner = factories.make_node(), factories.make_owner()
+    tree = factories.make_ensemble(
         {
-            name: world.make_allocation("service", executor="docker", execution=DOCKER)
+            name: factories.make_allocation("service", executor="docker", execution=DOCKER)
             for name in ("dns", "web")
         }
     )
@@ -158,7 +160,7 @@ def test_two_allocations_share_a_number_for_tcp_and_udp() -> None:
         {"public": 20053, "private": 80, "allocation": "web"},
         {"public": 0, "private": 81, "allocation": "web"},
     ]
-    deployment = world.submit_ensemble(node, owner, tree)
+    deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     ports = {row.name: [port["public"] for port in row.ports] for row in deployment.allocations.all()}
     assert ports["dns"] == [20053] == ports["web"][:1]
@@ -166,10 +168,10 @@ def test_two_allocations_share_a_number_for_tcp_and_udp() -> None:
 
 @pytest.mark.django_db
 def test_a_new_deployment_of_the_same_name_keeps_its_free_port() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
 
     def given(owner: Identity, name: str) -> int:
-        deployment = world.submit_ensemble(node, owner, of({"public": 0}) | {"metadata": {"name": name}})
+        deployment = factories.submit_ensemble(node, owner, of({"public": 0}) | {"metadata": {"name": name}})
         deployment_advance(deployment.pk)
         public: int = deployment.allocations.get().ports[0]["public"]
         return public
@@ -179,12 +181,12 @@ def test_a_new_deployment_of_the_same_name_keeps_its_free_port() -> None:
     PortReservation.objects.all().delete()
     Reservation.objects.all().delete()
     assert given(owner, "shop") == first != second
-    assert len({first, given(owner, "blog"), given(world.make_owner("bob"), "shop")}) == 3
+    assert len({first, given(owner, "blog"), given(factories.make_owner("bob"), "shop")}) == 3
 
 
 @pytest.mark.django_db
 def test_the_owner_may_offer_low_ports() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     parsed = parse_ensemble(json.dumps(of({"public": 80})))
     assert "whose owner offers it" in parsed.warnings[0].message
     asked = RequestedEnsemble.from_ensemble(parsed.require_ensemble())

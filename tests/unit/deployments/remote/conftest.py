@@ -9,8 +9,8 @@ import pytest
 from capabilities.models import Identity
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 
 
 @pytest.fixture
@@ -18,12 +18,12 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(
         OUTSIDE, "probe", None
     )  # what this machine happens to have free is not the test's business
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
 def other() -> Identity:
-    site = world.make_owner("orchestrator")
+    site = factories.make_owner("orchestrator")
     site.kind = Identity.Kind.PEER
     site.save()
     return site
@@ -33,7 +33,7 @@ def other() -> Identity:
 def site(node: Node, other: Identity) -> FakeOrchestrator:
     """An orchestrator with the services `one` and `two`, each on an ensemble node of its own."""
     tree: dict[str, Any] = {
-        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
+        "allocations": {name: factories.make_allocation("service") for name in ("one", "two")},
         "nodes": {
             "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
             "m": {"allocations": ["two"]},

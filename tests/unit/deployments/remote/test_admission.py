@@ -29,8 +29,8 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.services.stop import stop_overdue_deployments
 from node.actors.registry import Call
 from node.models import Node, Reservation
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator, commit
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, commit
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -131,11 +131,11 @@ def with_less_quota(site: FakeOrchestrator) -> None:
 
 
 def own_work(site: FakeOrchestrator, number: float, **asked: Any) -> None:
-    service = world.make_allocation("service")
+    service = factories.make_allocation("service")
     service["resources"]["cpu"]["cores"] = number
     deployment_advance(
-        world.submit_ensemble(
-            site.node, world.make_owner(), world.make_ensemble({"own": service}), **asked
+        factories.submit_ensemble(
+            site.node, factories.make_owner(), factories.make_ensemble({"own": service}), **asked
         ).pk
     )
 
@@ -188,7 +188,7 @@ def test_added_instance_does_not_extend_the_announced_job_runtime(site: FakeOrch
     del site.tree["max_runtime"]
     site.hold("two", number=2, deadline=timezone.now() + timedelta(hours=9))
     site.wish("run", "two", number=2).send()
-    world.started(site.row("two", 2))
+    factories.started(site.row("two", 2))
     deployment_advance(ID)
     assert stop_overdue_deployments(site.node, deadline + timedelta(minutes=31)) == 1
 

@@ -35,8 +35,8 @@ from deployments.storage.secret.messages import AllocationSecretsRequest
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     CHANGING,
     WHOLE,
     FakeJob,
@@ -52,8 +52,8 @@ from tests.unit.deployments.played_site import (
     step_parts,
     whole_only,
 )
-from tests.unit.deployments.updating import change_ensemble
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments.updates import change_ensemble
+from tests.support.node.messaging import LocalSite
 from workers.remote.results import SiteResultsSource
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -69,7 +69,7 @@ def release() -> str:
 def pair(here: LocalSite, there: FakeProvider) -> Deployment:
     """A deployment whose services run on the played site. `one` is redeployed, and `two` stays."""
     there.states = {"one": "running", "two": "running"}
-    allocations = {name: world.make_allocation("service") for name in there.states}
+    allocations = {name: factories.make_allocation("service") for name in there.states}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
     return start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
 
@@ -360,7 +360,7 @@ def test_a_successor_runs_there_only_when_it_is_prepared_and_its_predecessor_has
     here: LocalSite, there: FakeProvider
 ) -> None:
     old = start_remote_deployment(here, there)
-    new = world.submit_ensemble(here.node, here.root, old.ensemble, name=old.name, replace_same=True)
+    new = factories.submit_ensemble(here.node, here.root, old.ensemble, name=old.name, replace_same=True)
     deployment_advance(new.pk)
     collect_bids(new)
     step_parts(new)
@@ -383,7 +383,7 @@ def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_th
     here: LocalSite, there: FakeProvider
 ) -> None:
     execution = {"type": "docker", "image": "web:1", "keep_container": True}
-    one = world.make_allocation("service", executor="docker", execution=execution)
+    one = factories.make_allocation("service", executor="docker", execution=execution)
     deployment = start_remote_deployment(here, there, allocations={"one": one})
     there.status = "Completed"
     stopped(there, deployment, "one")
@@ -454,10 +454,11 @@ def test_start_cancels_the_pending_stop_of_the_last_instance(here: LocalSite, th
 
 def updated(deployment: Deployment) -> BidRequest:
     """Change the service `one` of the `pair`, and collect the bids for that."""
-    allocations = {"one": world.make_allocation("service", execution={"type": "process", "cmd": ["new"]})}
+    allocations = {"one": factories.make_allocation("service", execution={"type": "process", "cmd": ["new"]})}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
     change_ensemble(
-        deployment, {"allocations": allocations | {"two": world.make_allocation("service")}, "nodes": nodes}
+        deployment,
+        {"allocations": allocations | {"two": factories.make_allocation("service")}, "nodes": nodes},
     )
     deployment_advance(deployment.pk)
     return collect_bids(deployment)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from deployments.placement.plan.services import plan_placement
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import FakeProvider, collect_bids, step_parts, submit_deployment
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import FakeProvider, collect_bids, step_parts, submit_deployment
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 RESOURCES = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB", "limit": "free"}}
@@ -18,8 +18,8 @@ WARNING = "cannot use free disk there, and ends if it writes more than 1 GiB"
 def test_earlier_provider_gets_a_fixed_disk_and_the_owner_is_warned(
     here: LocalSite, there: FakeProvider, is_fixed: bool
 ) -> None:
-    allocations = {"one": world.make_allocation(resources=RESOURCES)}
-    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.make_ensemble(allocations))
+    allocations = {"one": factories.make_allocation(resources=RESOURCES)}
+    plan = plan_placement(owner=here.root, node=here.node, ensemble=factories.make_ensemble(allocations))
     assert plan.placeable
     assert any(WARNING in warning.message for warning in plan.warnings) == is_fixed
 

@@ -43,9 +43,9 @@ from deployments.storage.files.messages import ResultsRequest
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
 from node.peers.exclusions import record_agreement_end
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, allocate, commit
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_orchestrator import ID, allocate, commit
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -53,8 +53,8 @@ WANTED = Wanted(wanted=True)
 
 
 def tree(**more: Any) -> dict[str, Any]:
-    return world.make_ensemble(
-        {"one": world.make_allocation("service"), "two": world.make_allocation()}, **more
+    return factories.make_ensemble(
+        {"one": factories.make_allocation("service"), "two": factories.make_allocation()}, **more
     )
 
 
@@ -202,7 +202,7 @@ def test_bid_is_committed_once_and_starts_when_allocated(node: Node, other: Iden
     assert Allocation.objects.exclude(execution_id="").count() == 2
     assert Allocation.objects.get(name="one").spec["execution"]["params"]["environment"] == ["DMS_X_HOST=h"]
     for row in Allocation.objects.all():
-        world.started(row)
+        factories.started(row)
     deployment_advance(job.pk)
     assert Deployment.objects.get().status == states.RUNNING
 
@@ -238,7 +238,7 @@ def test_commit_that_differs_from_the_bid_is_refused(node: Node, other: Identity
 def test_site_cannot_commit_or_allocate_the_ensemble_of_another_site(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
-    thief = world.make_owner("thief")
+    thief = factories.make_owner("thief")
     bid(node, thief, tree())
     with pytest.raises(Refusal) as taken:
         commit(thief, node, tree())
@@ -269,7 +269,7 @@ def test_later_epoch_waits_for_the_earlier_one_to_end(node: Node, other: Identit
     allocate(other)
     deployment_advance(ID)
     started = Allocation.objects.get(name="one")
-    world.started(started)
+    factories.started(started)
     bid(node, other, tree(), nonce=2)
     with pytest.raises(Refusal) as busy:
         commit(other, node, tree(), epoch=2)
@@ -481,7 +481,7 @@ def test_job_of_a_removed_site_is_stopped_without_a_report(node: Node, other: Id
 
 def test_ensemble_part_contains_only_its_own_nodes_and_allocations() -> None:
     root = tree(edges=[], metadata={"name": "x"})
-    root["allocations"]["far"] = world.make_allocation("service")
+    root["allocations"]["far"] = factories.make_allocation("service")
     root["nodes"]["there"] = {"allocations": ["far"], "peer": "12D3KooWpinned"}
     ensemble, _ = parse_or_refuse(root)
     part = extract_ensemble_part(ensemble, ["there"])
@@ -493,11 +493,11 @@ def test_work_of_other_sites_waits_behind_the_queue_unless_it_ends_in_time(
     node: Node, other: Identity
 ) -> None:
     """The machine has 2 cores. One core is in use, and somebody has waited for both for over an hour."""
-    owner = world.make_owner()
+    owner = factories.make_owner()
     for cores, queue in ((1, False), (2, True)):
         resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-        one = world.make_ensemble({"secret": world.make_allocation("service", resources=resources)})
-        deployment_advance(world.submit_ensemble(node, owner, one, queue=queue).pk)
+        one = factories.make_ensemble({"secret": factories.make_allocation("service", resources=resources)})
+        deployment_advance(factories.submit_ensemble(node, owner, one, queue=queue).pk)
     Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(hours=2))
     (refused,) = respond_to_bid_request(other, asked_for(tree()), timezone.now())
     assert "kept for another deployment in the queue, which waits for 2 cores" in json.dumps(refused)
@@ -507,7 +507,7 @@ def test_work_of_other_sites_waits_behind_the_queue_unless_it_ends_in_time(
     allocate(other, 2)
     deployment_advance(ID)
     for row in Allocation.objects.filter(deployment=ID):
-        world.started(row)
+        factories.started(row)
     assert deployment_advance(ID) == states.RUNNING
     # It holds to what it announced. Its orchestrator counts from the deadline at the latest.
     deadline = Deployment.objects.get(pk=ID).deadline_at

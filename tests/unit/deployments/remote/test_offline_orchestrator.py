@@ -12,8 +12,8 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Bid, Job
 from deployments.remote.services.jobs import record_job_confirmation
 from node.models import Node, Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, read_meter
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, HOUR, read_meter
 from tests.unit.deployments.billing.cost.conftest import machine
 
 __all__ = ["machine"]
@@ -45,7 +45,7 @@ def test_work_runs_for_seven_days_and_is_then_paused(machine, node, guest):
     assert not guest.row("two").stopping
 
     stay_on(machine, node, 2)
-    world.report_ended(guest.row("two"), "stopped", None)
+    factories.report_ended(guest.row("two"), "stopped", None)
     deployment_advance(guest.key)
     assert guest.job.shown == "sleeping" and guest.report()["two", 1].interruption == "site_offline"
     guest.start("two")

@@ -23,10 +23,9 @@ from deployments.services.stop import request_deployment_stop
 from node.capability.rules.money import Money
 from node.models import Notice, Peer
 from node.peers.rules.delivery import Unreachable
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, read_meter
-from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, HOUR, read_meter
+from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
     deliver_report,
@@ -35,6 +34,7 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
+from tests.unit.deployments.billing.cost.conftest import machine
 from workers.remote import logs
 from workers.tasks import monitor
 
@@ -91,7 +91,7 @@ def place_again(deployment):
 
 
 def run_task(here, there, **fields):
-    task = world.make_allocation(
+    task = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"], **fields
     )
     return start_remote_deployment(here, there, allocations={"one": task})
@@ -156,7 +156,9 @@ def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, her
 
 
 def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, there):
-    service = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "a"})
+    service = factories.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "a"}
+    )
     deployment = start_remote_deployment(here, there, allocations={"one": service}, sleep_after="1h")
     request_deployment_stop(deployment, "idle")
     mark_asleep(deployment, timezone.now())

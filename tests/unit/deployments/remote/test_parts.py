@@ -25,8 +25,8 @@ from deployments.services.unconfirmed_ends import list_unreached_hosts
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     PORTS,
     FakeProvider,
     again,
@@ -38,7 +38,7 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -325,7 +325,9 @@ def test_commit_with_an_unusable_response_fails_the_deployment(
 ) -> None:
     """Here and now: whoever goes on with it later could not."""
     there.odd["commit"] = odd
-    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    one = factories.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "web:1"}
+    )
     ports = [{"public": 0, "private": 80, "allocation": "one"}]
     deployment = submit_deployment(here, allocations={"one": one}, spec={"ports": ports})
     collect_bids(deployment)

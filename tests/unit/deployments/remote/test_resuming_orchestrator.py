@@ -26,11 +26,9 @@ from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
-from tests.support.reports import report_prepared
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR
-from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, HOUR
+from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
     deliver_report,
@@ -38,6 +36,8 @@ from tests.unit.deployments.played_site import (
     start_remote_deployment,
     step_parts,
 )
+from tests.support.reports import report_prepared
+from tests.unit.deployments.billing.cost.conftest import machine
 from tests.unit.deployments.remote.test_offline_provider import switch_off
 from workers.tasks import streams
 
@@ -62,7 +62,7 @@ def lender(there, monkeypatch):
 
 
 def run_job(here, there, spec=None, **fields):
-    job = world.make_allocation(
+    job = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"], **fields
     )
     deployment = start_remote_deployment(here, there, allocations={"one": job}, spec=spec or {})
@@ -227,10 +227,10 @@ def test_older_lender_gets_no_new_fields_and_the_timeline_says_what_is_lost(here
     ],
 )
 def test_plan_says_when_a_job_would_start_without_its_results(here, there, execution, warning):
-    job = world.make_allocation(
+    job = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"} | execution, results=["out"]
     )
-    plan = plan_placement(owner=here.root, node=here.node, ensemble=world.make_ensemble({"one": job}))
+    plan = plan_placement(owner=here.root, node=here.node, ensemble=factories.make_ensemble({"one": job}))
     messages = [problem.message for problem in plan.warnings if problem.path == "results"]
     assert len(messages) == bool(warning) and all(warning in message for message in messages)
 
@@ -273,7 +273,7 @@ def test_job_that_fails_after_a_move_from_copy_does_not_go_back_to_the_offline_m
     move_deployment(deployment, here.root, "", (), now=timezone.now(), deadline_s=None, from_copy=True)
     successor = prepare_successor(deployment)
     streams.keep_results(old.pk)
-    world.report_ended(successor, "exit_code", 1)
+    factories.report_ended(successor, "exit_code", 1)
     assert deployment_advance(deployment.pk) == "Failed"
 
 
@@ -364,8 +364,8 @@ def test_service_cannot_move_from_a_copy(here, there):
     ],
 )
 def test_move_after_needs_results_and_no_volumes(fields, problem):
-    job = world.make_allocation(
+    job = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, move_after="12h", **fields
     )
     with pytest.raises(Refusal, match=problem):
-        world.parse_or_refuse(world.make_ensemble({"one": job}))
+        factories.parse_or_refuse(factories.make_ensemble({"one": job}))

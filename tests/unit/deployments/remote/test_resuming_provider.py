@@ -13,16 +13,18 @@ from deployments.remote.services.jobs import request_job_stop
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
 from tests.unit.deployments.remote.lending.test_taking_back import take_back
 from tests.unit.deployments.remote.test_offline_orchestrator import stay_on
 
 __all__ = ["machine"]
 pytestmark = pytest.mark.django_db
-JOB = world.make_allocation(executor="docker", execution={"type": "docker", "image": "a"}, results=["out"])
+JOB = factories.make_allocation(
+    executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
+)
 
 
 @pytest.fixture
@@ -30,19 +32,19 @@ def guest(node, other):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
     node.refresh_from_db()
     Peer.objects.create(did=other.did, version="0.6.0")
-    return FakeOrchestrator(other, node, world.make_ensemble({"main": JOB}))
+    return FakeOrchestrator(other, node, factories.make_ensemble({"main": JOB}))
 
 
 def run_job(guest, resume="unattended", leased=False):
     guest.hold("main")
     guest.wish("run", "main", leased=leased, resume=resume, continues=bool(resume) or None).send()
-    world.started(guest.row("main"))
+    factories.started(guest.row("main"))
     deployment_advance(guest.key)
 
 
 def end_attempt(guest, cause="stopped", number=1, left_out=()):
     record_results(guest.row("main", number), AttemptResults(1, ("/work/out",), left_out))
-    world.report_ended(guest.row("main", number), cause, None)
+    factories.report_ended(guest.row("main", number), cause, None)
     deployment_advance(guest.key)
 
 
@@ -73,7 +75,7 @@ def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(nod
 
     row = guest.row("main")
     assert (row.status, row.attempt, find_saved_results(row).attempt) == ("pending", 2, 1)
-    world.started(row)
+    factories.started(row)
     assert deployment_advance(guest.key) == "Running"
     assert not guest.report()["main", 1].paused and guest.report()["main", 1].interruption is None
 

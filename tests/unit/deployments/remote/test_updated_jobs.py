@@ -18,9 +18,9 @@ from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.models import Node, Reservation
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator
-from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
+from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -111,10 +111,10 @@ def test_successor_cannot_use_the_capacity_of_an_instance_that_is_not_retired(
 def test_site_cannot_mark_instances_of_another_site_as_outdated(node: Node, other: Identity) -> None:
     running(node, other, web=make_service(cores=2))
     asked = RequestedEnsemble.from_ensemble(
-        world.parse_or_refuse(make_service_ensemble(web=make_service(cores=2)))[0]
+        factories.parse_or_refuse(make_service_ensemble(web=make_service(cores=2)))[0]
     ).document(ID, 2)
     asked["Outdated"] = {"Instances": ["web~1"], "Back": False}
-    respond_to_bid_request(world.make_owner("stranger"), asked, timezone.now())
+    respond_to_bid_request(factories.make_owner("stranger"), asked, timezone.now())
     assert Bid.objects.latest("pk").verdict == Bid.Verdict.REFUSED
     respond_to_bid_request(other, asked, timezone.now())
     assert Bid.objects.latest("pk").verdict == Bid.Verdict.OFFERED

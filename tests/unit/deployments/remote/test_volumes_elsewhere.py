@@ -31,8 +31,8 @@ from node.volume.person_keys import (
     split_person_key,
 )
 from node.volume.services import record_volume_mount
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     FakeProvider,
     again,
     collect_bids,
@@ -41,7 +41,7 @@ from tests.unit.deployments.played_site import (
     start_remote_deployment,
     submit_deployment,
 )
-from tests.unit.node.doorway import LocalSite, Sender
+from tests.support.node.messaging import LocalSite, Sender
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"]
 
 def mounting(src: str = "data") -> dict[str, Any]:
     volume = {"type": "local", "src": src, "mount_destination": "/data"}
-    return {"allocations": {"one": world.make_allocation("service", volume=[volume])}}
+    return {"allocations": {"one": factories.make_allocation("service", volume=[volume])}}
 
 
 def sent(there: FakeProvider) -> str:
@@ -147,7 +147,7 @@ def test_work_with_a_volume_on_a_silent_provider_is_not_placed_elsewhere(
     collect_bids(refused)
     assert again(refused).status == "Failed" and "its volumes are on the node" in refused.reason
     tree = mounting() | {"nodes": {"n": {"allocations": ["one"]}}}
-    waiting = world.submit_ensemble(here.node, here.root, tree, name="waiting", queue=True)
+    waiting = factories.submit_ensemble(here.node, here.root, tree, name="waiting", queue=True)
     deployment_advance(waiting.pk)
     collect_bids(waiting)
     assert again(waiting).queued_at is not None and not waiting.allocations.exists()
@@ -165,7 +165,7 @@ def test_redeploy_leaves_a_lost_provider_and_reports_the_volume_left_behind(
 
 
 def _of_another(here: LocalSite, like: Deployment) -> Deployment:
-    return world.submit_ensemble(here.node, here.person, like.ensemble, name="another")
+    return factories.submit_ensemble(here.node, here.person, like.ensemble, name="another")
 
 
 @across
@@ -223,7 +223,7 @@ def test_assigned_remote_volume_keeps_its_name_at_the_provider(
 
 @pytest.mark.django_db
 def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
-    node, site, other = world.make_node(), world.make_owner("site"), world.make_owner("other")
+    node, site, other = factories.make_node(), factories.make_owner("site"), factories.make_owner("other")
     record_volume_mount(
         node, owner=site, folder=derive_keeper_folder(site.did), name="data", now=timezone.now()
     )

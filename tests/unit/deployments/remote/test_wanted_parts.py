@@ -32,9 +32,9 @@ from deployments.rules.paths import build_allocation_path
 from node.actors.registry import Call
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.models import Node, Peer, Reservation
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, allocate, commit
 from tests.support.reports import report_prepared
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator, allocate, commit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -137,7 +137,7 @@ def test_a_stopped_instance_starts_again_as_its_next_attempt(
     assert Reservation.objects.count() == len(names) - 1
     assert site.job.status == (states.RUNNING if "two" in names else states.COMPLETED)
     site.start("one")
-    world.started(site.row("one"))
+    factories.started(site.row("one"))
     assert (deployment_advance(ID), site.row("one").attempt) == (states.RUNNING, 2)
     assert Allocation.objects.count() == Reservation.objects.count() == len(names)
 
@@ -146,7 +146,7 @@ def test_start_cancels_an_unfinished_stop(site: FakeOrchestrator) -> None:
     site.run("one", "two")
     site.wish("stop", "one").send()
     site.start("one")
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     assert (site.row("one").status, site.row("one").attempt) == ("pending", 2)
 
 
@@ -154,7 +154,7 @@ def test_start_cancels_an_unfinished_stop(site: FakeOrchestrator) -> None:
 def test_job_that_is_ending_refuses_a_start_as_temporary(site: FakeOrchestrator, name: str) -> None:
     site.run("one", "two")
     site.wish("stop", "one", "two").send()
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     with pytest.raises(Refusal) as refused:
         site.start(name)
     assert refused.value.code == "previous_epoch_ending"
@@ -172,7 +172,7 @@ def test_instance_that_was_given_back_is_not_restarted_by_a_later_part(site: Fak
     site.run("one", leased=True)
     site.run("two", number=2)
     silent_for(21)
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     site.start("one")
     assert (site.row("one").status, site.row("one").attempt) == ("terminated", 1)
 
@@ -189,11 +189,11 @@ def test_part_request_that_starts_nothing_leaves_the_lease_unchanged(site: FakeO
 def second(site: FakeOrchestrator) -> Node:
     """A second node of the provider, on which `one` runs. `two` runs on the first one."""
     site.run("two")
-    made = world.make_node()
+    made = factories.make_node()
     replace(site, node=made).bid(2, "one")
     site.wish("hold", "one", number=2, peer=made.peer_id).send()
     site.wish("run", "one", number=2).send()
-    world.started(site.row("one", 2))
+    factories.started(site.row("one", 2))
     deployment_advance(ID)
     return made
 
@@ -234,10 +234,10 @@ def test_a_successor_never_starts_before_the_job_of_its_predecessor_has_ended(si
     site.wish("stop", "one").send()
     deployment_advance(new.key)
     assert new.row("one").execution_id == ""
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     deployment_advance(ID)
     deployment_advance(new.key)
-    assert new.row("one").execution_id and world.started(new.row("one"))
+    assert new.row("one").execution_id and factories.started(new.row("one"))
 
 
 def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site: FakeOrchestrator) -> None:
@@ -246,7 +246,7 @@ def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site:
     del site.wishes["one", 1]
     site.wish("run", "one", number=2).send()
     assert (site.row("one").stopping, site.row("one", 2).execution_id) == (True, "")
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     deployment_advance(ID)
     assert (site.row("one", 2).pk.endswith("~2"), site.row("one", 2).attempt) == (True, 2)
     assert list(site.report()) == [("one", 2)]
@@ -284,7 +284,7 @@ def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: FakeOr
     commit(site.site, site.node, site.tree)
     allocate(site.site, lease_s=20)
     for name in ("one", "two"):
-        world.started(site.row(name))
+        factories.started(site.row(name))
     assert respond_with_job_report(ID, timezone.now()).generation is None
     site.generation = 4
     site.wish("run", "one", leased=True).wish("run", "two", leased=False).send()

@@ -11,7 +11,7 @@ from deployments.rules.limits import choose_overusers_to_stop, compute_resource_
 from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.machine.rules.resources import Resources
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 RESERVED = Resources(100, 1 << 30, 2 << 30)
 OFFERED = Resources(800, 8 << 30, 16 << 30)
@@ -57,7 +57,7 @@ def test_workload_furthest_over_its_reservation_is_stopped(used: dict, offered: 
 )
 def test_a_workload_with_a_limit_needs_no_disk_of_its_own(disk: dict, fault: str) -> None:
     resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": disk}
-    tree = world.make_ensemble({"one": world.make_allocation(resources=resources)})
+    tree = factories.make_ensemble({"one": factories.make_allocation(resources=resources)})
     parsed = parse_ensemble(json.dumps(tree))
     assert [problem.message for problem in parsed.errors] == ([fault] if fault else [])
     if not fault:

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from deployments.rules.runtime import compute_max_duration_s, compute_runtime_limits
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 
 def task(runtime: str = "", **more: Any) -> dict[str, Any]:
-    return world.make_allocation(**({"max_runtime": runtime} if runtime else {}), **more)
+    return factories.make_allocation(**({"max_runtime": runtime} if runtime else {}), **more)
 
 
 @pytest.mark.parametrize(
@@ -33,11 +33,11 @@ def task(runtime: str = "", **more: Any) -> dict[str, Any]:
 def test_maximum_duration_is_computed_from_the_max_runtimes(
     allocations: dict[str, Any], root: dict[str, Any], seconds: float | None
 ) -> None:
-    ensemble, _ = world.parse_or_refuse(world.make_ensemble(allocations, **root))
+    ensemble, _ = factories.parse_or_refuse(factories.make_ensemble(allocations, **root))
     assert compute_max_duration_s(ensemble) == seconds
 
 
 def test_supervised_allocations_have_no_computed_runtime_limit() -> None:
     groups = {"supervisor": {"strategy": "OneForOne", "allocations": ["a"]}}
-    ensemble, _ = world.parse_or_refuse(world.make_ensemble({"a": task("2m")}, **groups))
+    ensemble, _ = factories.parse_or_refuse(factories.make_ensemble({"a": task("2m")}, **groups))
     assert compute_runtime_limits(ensemble) == {}

@@ -22,7 +22,7 @@ from dmsweb.accounts.services import (
     set_user_password,
 )
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
-from tests.unit.node.doorway import create_local_site
+from tests.support.node.messaging import create_local_site
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 

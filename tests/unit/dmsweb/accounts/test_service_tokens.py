@@ -19,10 +19,10 @@ from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.proxy import gate
 from node.actors.invocation import invoke
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import make_service as described
-from tests.unit.deployments.updating import make_service_ensemble, run_until_settled
-from tests.unit.dmsweb.behind_open import Service, run_site_with_service
+from tests.support.deployments import factories
+from tests.support.deployments.updates import make_service as described
+from tests.support.deployments.updates import make_service_ensemble, run_until_settled
+from tests.support.web.proxied_service import Service, run_site_with_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -53,7 +53,7 @@ class Scene:
         ended = timezone.now() - timedelta(days=ended_days_ago)
         Deployment.objects.update(status="Completed", completed_at=ended)
         given = make_service_ensemble(web=described()) | {"metadata": {"name": "shop"}}
-        run_until_settled(world.submit_ensemble(self.people.node, self.people.identity("bob"), given))
+        run_until_settled(factories.submit_ensemble(self.people.node, self.people.identity("bob"), given))
 
 
 @pytest.fixture

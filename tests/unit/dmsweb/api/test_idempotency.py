@@ -18,22 +18,22 @@ from node import retention
 from node.actors.idempotency import RECOVERIES, KeyedInvocation
 from node.models import IdempotentRequest
 from tests.integration.fight import run_in_threads
+from tests.support.deployments import factories
 from tests.support.services import wait_for
-from tests.unit.deployments import world
 from tests.unit.dmsweb.api.test_rest_verbs import TASK, ApiClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 NEW, NEW_TOKEN = "/dms/node/deployment/new", "/dms/token/new"
 STOP, DELETE = "/dms/node/deployment/shutdown", "/dms/node/deployment/delete"
 CANCEL_ARRAY, DELETE_ARRAY = "/dms/node/deployment/array/cancel", "/dms/node/deployment/array/delete"
-CONTAINER = world.make_allocation(
+CONTAINER = factories.make_allocation(
     executor="docker", execution={"type": "docker", "image": "dms.local/base:1"}
 )
 SUBMISSIONS = {
     NEW: (Deployment, {"Ensemble": TASK}),
     "/dms/node/deployment/run": (
         Deployment,
-        {"Ensemble": world.make_ensemble({"web": CONTAINER}), "Service": "web"},
+        {"Ensemble": factories.make_ensemble({"web": CONTAINER}), "Service": "web"},
     ),
     "/dms/node/deployment/array/new": (Array, {"Ensemble": TASK, "Indices": "1-3"}),
     "/dms/node/deployment/schedule/run": (ScheduleRun, {"ID": "nightly"}),

@@ -11,7 +11,7 @@ from django.test import Client
 
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.rules.envelope import Envelope
-from tests.unit.node.doorway import NS, Sender, create_local_site, parse_reply
+from tests.support.node.messaging import NS, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 

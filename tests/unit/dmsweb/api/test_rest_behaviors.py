@@ -13,7 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.api.limits import BodyLimit
 from node.actors.registry import REGISTRY
-from tests.unit.node.doorway import create_local_site
+from tests.support.node.messaging import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 PROBLEM = "application/problem+json"

@@ -7,14 +7,14 @@ from rest_framework.test import APIClient
 
 from capabilities.services import ensure_user_identity
 from dmsweb.accounts.services import create_user
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture
 def api() -> APIClient:
-    world.make_node()
+    factories.make_node()
     person = create_user("alice")
     ensure_user_identity(person)
     client = APIClient()

@@ -21,8 +21,8 @@ from deployments.services.timeline import record_timeline_event
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample
+from tests.support.node.messaging import create_local_site
 from tests.support.rows import create_deployment_row, create_instance_row
-from tests.unit.node.doorway import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 LISTS = (

@@ -16,11 +16,11 @@ from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.models import Volume
 from node.volume.services import record_volume_mount
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.dmsweb.conftest import People
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
-TASK = world.make_ensemble({"hello": world.make_allocation()})
+TASK = factories.make_ensemble({"hello": factories.make_allocation()})
 
 
 class ApiClient:

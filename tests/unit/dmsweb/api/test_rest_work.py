@@ -15,10 +15,10 @@ from deployments.models import Dataset, DatasetVersion, Part
 from deployments.operations.array.feeder import advance_array
 from node.models import Node
 from node.volume.services import record_volume_mount
+from tests.support.node.messaging import Sender
 from tests.support.rows import create_instance_row
 from tests.unit.dmsweb.api.test_rest_verbs import ApiClient
 from tests.unit.dmsweb.conftest import People
-from tests.unit.node.doorway import Sender
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 JOB = "services: {train: {image: base, x-dms: {results: [/out]}}}"

@@ -27,7 +27,7 @@ from dmsweb.api.uploads import (
     UploadMiddleware,
     read_upload_chunks,
 )
-from tests.unit.node.doorway import create_local_site
+from tests.support.node.messaging import create_local_site
 from tests.unit.workers.storage.test_tar_upload import pack_files
 
 PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]

@@ -18,8 +18,8 @@ from dmsweb.cli.main import run
 from node.actors import invocation
 from node.models import Allowance, NodeEvent
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import build_work_order
 
@@ -38,13 +38,13 @@ def ask(who, path, **payload):
 
 def mounting(source="/srv/media", **volume):
     volumes = [{"type": "local", "src": source, "mountpoint": "/data", **volume}]
-    return world.make_ensemble({"one": world.make_allocation(volumes=volumes)})
+    return factories.make_ensemble({"one": factories.make_allocation(volumes=volumes)})
 
 
 def lacks(people, name, tree):
     """Return the reason why the person's ensemble is refused at once, empty when it is not."""
     try:
-        world.submit_ensemble(people.node, people.identity(name), tree)
+        factories.submit_ensemble(people.node, people.identity(name), tree)
     except Refusal as refusal:
         assert refusal.code == "confinement"
         return refusal.reasons[0].hint
@@ -100,7 +100,7 @@ def test_other_sites_get_only_the_allowances_for_everybody(people):
 def test_withdrawn_allowance_is_refused_at_the_next_start(people):
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, GIVE, Allowance="host_paths", Path="/srv", For=["bob"])
-    deployment = world.submit_ensemble(people.node, bob, mounting("/srv"))
+    deployment = factories.submit_ensemble(people.node, bob, mounting("/srv"))
     deployment_advance(deployment.pk)
     row = Allocation.objects.get(deployment=deployment)
     assert [str(mount.source) for mount in build_work_order(row).mounts] == ["/srv"]

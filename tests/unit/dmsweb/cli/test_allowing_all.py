@@ -25,7 +25,7 @@ from node.allowance.rules import (
     parse_allowance_arguments,
 )
 from node.models import Allowance, Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.dmsweb.cli.test_allowances import GIVE, ask, unmeasured  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -63,13 +63,13 @@ def test_suggested_command_gives_and_withdraws_all_needed_allowances(people, mon
     alice, bob, text = people.identity("alice"), people.identity("bob"), translate_compose(FILE).text
     monkeypatch.setattr(Session, "call", lambda session, path, payload: ask(alice, path, **payload))
     with pytest.raises(Refusal, match="needs 4 allowances") as refused:
-        world.submit_ensemble(people.node, bob, text)
+        factories.submit_ensemble(people.node, bob, text)
     assert sum("./dms machines allow" in one.hint for one in refused.value.reasons) == 1
     command = refused.value.hint.partition("to run: ./dms ")[2]
     assert plan_placement(owner=bob, node=people.node, ensemble=text).reasons[0]["hint"].endswith(command)
     assert run(shlex.split(command)) == 0
     assert stored() == {(one, "bob") for one in NEEDED}
-    assert world.submit_ensemble(people.node, bob, text)
+    assert factories.submit_ensemble(people.node, bob, text)
     assert run([*shlex.split(command), "--withdraw"]) == 0
     assert stored() == set()
 
@@ -130,7 +130,7 @@ def test_allow_button_below_a_plan_does_not_deploy(people):
 
 def test_allow_button_for_a_new_version_gives_all_allowances_and_shows_the_review(people):
     first = translate_compose("services: {hub: {image: hub}}").text
-    row = world.submit_ensemble(people.node, people.identity("alice"), first)
+    row = factories.submit_ensemble(people.node, people.identity("alice"), first)
     path, alice = reverse("deployment-change", args=[row.pk]), people.client("alice")
     button = pressed(alice.post(path, {"source": FILE}))
     assert alice.post(path, {"source": FILE} | button).status_code == 200
@@ -140,7 +140,7 @@ def test_allow_button_for_a_new_version_gives_all_allowances_and_shows_the_revie
 def test_allow_button_of_a_failed_deployment_restarts_it(people, monkeypatch):
     # With other nodes to ask, the refusal comes from the bids.
     monkeypatch.setattr("deployments.submission.gate.may_run_elsewhere", lambda owner, config: True)
-    row = world.submit_ensemble(people.node, people.identity("bob"), translate_compose(FILE).text)
+    row = factories.submit_ensemble(people.node, people.identity("bob"), translate_compose(FILE).text)
     assert deployment_advance(row.pk) == "Failed"
     alice = people.client("alice")
     alice.post(reverse("deployment-start", args=[row.pk]), pressed(alice.get(f"/deployments/{row.pk}/")))

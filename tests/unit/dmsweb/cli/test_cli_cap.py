@@ -24,8 +24,8 @@ from capabilities.token.rules.tokens import TokenList
 from capabilities.token.services import list_expiring_grants
 from dmsweb.accounts.models import User
 from node.models import Node, NodeEvent, Outgoing, Peer
+from tests.support.node.messaging import create_local_site
 from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.doorway import create_local_site
 from workers.tasks import monitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

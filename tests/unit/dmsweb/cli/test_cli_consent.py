@@ -15,7 +15,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.actors.invocation import invoke
 from node.models import Peer
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.dmsweb.pages.test_pages_lending import guest
 
 pytestmark = pytest.mark.slow
@@ -53,7 +53,7 @@ def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any, tmp_path: Pat
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "call", terminal.call)
     monkeypatch.setattr(Session, "get", terminal.get)
-    tree = world.make_ensemble({"one": world.make_allocation("service")}, metadata={"name": "mine"})
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")}, metadata={"name": "mine"})
     Path("ensemble.json").write_text(json.dumps(tree))
     return terminal
 
@@ -96,7 +96,7 @@ def test_own_machines_sets_the_choice_of_a_team(dms):
 
 
 def test_accept_site_adds_and_removes_an_accepted_site_by_name(dms):
-    did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
+    did = Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello").did
     dms.person = "bob"
     assert "knows no site 'physics'" in dms("accept-site physics", 1)
     assert "except for physics-lab" in dms("accept-site physics-lab")
@@ -131,9 +131,11 @@ def test_apply_stores_own_machines_option_even_if_the_file_is_unchanged(dms):
 
 
 def test_plan_with_own_machines_explains_why_no_other_site_bids(dms):
-    Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
-    large = world.make_allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
-    Path("large.json").write_text(json.dumps(world.make_ensemble({"one": large})))
+    Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello")
+    large = factories.make_allocation(
+        resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}}
+    )
+    Path("large.json").write_text(json.dumps(factories.make_ensemble({"one": large})))
     assert "only the machines of this site" in dms("plan -f large.json --own-machines", 1)
 
 

@@ -14,8 +14,8 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Context
 from tests.support import ledger_cli
+from tests.support.node.messaging import create_local_site
 from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.doorway import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FRIEND = encode_did_key(PrivateKey.generate().public)

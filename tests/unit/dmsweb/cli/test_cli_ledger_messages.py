@@ -23,7 +23,7 @@ from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli
-from tests.unit.node.doorway import DAY_NS, NS, LocalSite, create_local_site, parse_reply
+from tests.support.node.messaging import DAY_NS, NS, LocalSite, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 

@@ -22,7 +22,7 @@ from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.errors import SiteRefusal
 from node.image.models import Image
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.dmsweb.cli.test_cli_consent import dms
 
 pytestmark = pytest.mark.slow
@@ -37,8 +37,10 @@ def machine(dms) -> Node:
         executors={name: {"available": True, "detail": "", "hint": ""} for name in ("docker", "process")},
         preferences={"container_rights": "tight"},
     )
-    container = world.make_allocation(executor="docker", execution={"type": "docker", "image": "mine"})
-    Path("box.json").write_text(json.dumps(world.make_ensemble({"one": container}, metadata={"name": "box"})))
+    container = factories.make_allocation(executor="docker", execution={"type": "docker", "image": "mine"})
+    Path("box.json").write_text(
+        json.dumps(factories.make_ensemble({"one": container}, metadata={"name": "box"}))
+    )
     return Node.objects.get()
 
 

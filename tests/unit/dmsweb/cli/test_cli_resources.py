@@ -12,7 +12,7 @@ from dmsweb.cli.node import machine
 from node.actors.registry import REGISTRY, Call
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.node.machines import GIB, FixedProbe, make_node
+from tests.support.node.hardware import GIB, FixedProbe, make_node
 
 AMOUNT = {"cpu_cores": 1.0, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30, "gpus": []}
 NAMES = ("onboarded", "committed", "allocated", "volumes", "free", "used_by_others")

@@ -11,7 +11,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.deploy import deploy
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 ID = "a" * 64
 IN_VAIN = "allocations.a.resources.disk.vendor"
@@ -19,7 +19,7 @@ IN_VAIN = "allocations.a.resources.disk.vendor"
 
 @pytest.fixture
 def file(tmp_path: Path) -> str:
-    tree = world.make_ensemble({"a": world.make_allocation("service")})
+    tree = factories.make_ensemble({"a": factories.make_allocation("service")})
     tree["allocations"]["a"]["resources"]["disk"]["vendor"] = "any"
     path = tmp_path / "vain.yaml"
     path.write_text(json.dumps(tree))

@@ -34,9 +34,9 @@ from dmsweb.cli.port.connect import connect
 from dmsweb.cli.port.subnet import subnet
 from node.actors.invocation import invoke
 from node.models import Node
+from tests.support.deployments import factories
+from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.support.require import require
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ROUTER_KEY = generate_wireguard_keys()[1]
@@ -49,7 +49,7 @@ class Scene:
         self.people = people
         Node.objects.update(router_engine="engine")
         given = make_service_ensemble(web=make_service()) | {"metadata": {"name": "shop"}}
-        self.row = world.submit_ensemble(people.node, people.identity("bob"), given)
+        self.row = factories.submit_ensemble(people.node, people.identity("bob"), given)
         run_until_settled(self.row)
         self.share("use")
 

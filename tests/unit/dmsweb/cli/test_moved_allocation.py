@@ -28,10 +28,10 @@ from dmsweb.cli.deployment import control, lists, show, stats, waiting
 from dmsweb.cli.log import logs
 from node.models import Node
 from node.volume.services import record_volume_mount
+from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
-from tests.unit.deployments import world
-from tests.unit.dmsweb.elsewhere import SpreadDeployment
-from tests.unit.dmsweb.moved import MovedDeployment, create_moved_deployment
+from tests.support.web.moved_deployment import MovedDeployment, create_moved_deployment
+from tests.support.web.remote_rows import SpreadDeployment
 from workers.streams import stream_requests
 from workers.streams.log import source
 
@@ -226,7 +226,8 @@ def test_stop_waits_for_the_end_of_one_allocation(
     moved: MovedDeployment, dms: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "dmsweb.client.waiting.sleep_before_next_poll", lambda began: world.report_ended(moved.new, "stopped")
+        "dmsweb.client.waiting.sleep_before_next_poll",
+        lambda began: factories.report_ended(moved.new, "stopped"),
     )
     assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
@@ -244,7 +245,7 @@ def test_request_to_an_unreachable_site_is_reported_as_pending(people: Any, dms:
 def test_start_cancels_an_unfinished_stop(moved: MovedDeployment, dms: Any) -> None:
     dms(control.stop, "shop", "web")
     assert dms(control.start, "shop", "web") == "starting web of shop\n"
-    world.report_ended(moved.new, "stopped")
+    factories.report_ended(moved.new, "stopped")
     assert deployment_advance(moved.deployment.pk) == "Running"
     row = moved.get(f"/allocations/{moved.id}/")
     assert (row["instance"], row["desired"], row["status"], row["attempt"]) == (
@@ -308,7 +309,7 @@ def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_eac
 ) -> None:
     moved.call("/dms/node/deployment/shutdown", ID="shop")
     deployment_advance(moved.deployment.pk)
-    world.report_ended(moved.new, "stopped")
+    factories.report_ended(moved.new, "stopped")
     assert deployment_advance(moved.deployment.pk) == "Completed"
     Version.objects.create(deployment=moved.deployment, number=2, ensemble={})
     # More than the database deletes with one statement, each after the one that it replaces.

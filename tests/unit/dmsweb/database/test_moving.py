@@ -22,10 +22,10 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.database import sqlite_import
 from dmsweb.database.sqlite_import import FILES
 from dmsweb.home import Home
-from tests.support.migrated import copy_into_home
+from tests.support.deployments import factories
+from tests.support.migrated_databases import copy_into_home
 from tests.support.require import ROOT
 from tests.support.services import run_postgres
-from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
 
@@ -180,7 +180,7 @@ def test_sqlite_import_copies_every_row_unchanged_or_nothing(aliases):
 
 @pytest.mark.django_db
 def test_the_database_of_another_site_is_not_touched(tmp_path, monkeypatch, settings):
-    world.make_node()
+    factories.make_node()
     settings.DMS_HOME = Home(tmp_path)
     monkeypatch.setattr(sqlite_import, "connections", {sqlite_import.NEW: Mock(vendor="postgresql")})
     monkeypatch.setattr(sqlite_import, "migrate_if_needed", Mock(side_effect=AssertionError))

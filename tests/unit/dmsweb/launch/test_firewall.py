@@ -14,7 +14,7 @@ from node.firewall.behaviors import ACCEPT, SET, STATUS
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.models import FirewallRule, Peer
-from tests.unit.deployments.access.firewall.guests import create_known_site
+from tests.support.deployments.guest_jobs import create_known_site
 
 pytestmark = pytest.mark.django_db
 BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")

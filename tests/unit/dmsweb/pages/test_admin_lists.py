@@ -25,9 +25,9 @@ from deployments.models.allocation import STANDING, Desired
 from dmsweb.pages.caps import GRANT
 from node.actors.invocation import can_invoke, invoke
 from node.models import BenchmarkRun, Node, Onboarding, PortReservation
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
-from tests.unit.dmsweb.gpu_pc import make_job
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
+from tests.support.web.gpu_pc import make_job
 
 pytestmark = pytest.mark.slow
 
@@ -54,21 +54,21 @@ def read_rows(client, path, **query):
 
 
 def start_service(people, owner, name, inner_port=8080, cores=0.25):
-    service = world.make_allocation(
+    service = factories.make_allocation(
         "service", executor="docker", execution={"type": "docker", "image": "app:1"}
     )
     service["resources"]["cpu"]["cores"] = cores
-    ensemble = world.make_ensemble({name: service}, metadata={"name": f"{name}-app"})
+    ensemble = factories.make_ensemble({name: service}, metadata={"name": f"{name}-app"})
     ensemble["nodes"]["here"]["ports"] = [{"public": 0, "private": inner_port, "allocation": name}]
-    deployment = world.submit_ensemble(people.node, people.identity(owner), ensemble)
+    deployment = factories.submit_ensemble(people.node, people.identity(owner), ensemble)
     deployment_advance(deployment.pk)
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 
 
 def add_node(name):
-    node = Node.objects.create(identity=world.make_owner(name), name=name, peer_id=name, cid=name)
+    node = Node.objects.create(identity=factories.make_owner(name), name=name, peer_id=name, cid=name)
     Onboarding.objects.create(node=node, cpu_centicores=800, ram_bytes=32 * GIB, disk_bytes=GIB)
     return node
 

@@ -15,9 +15,9 @@ from capabilities.models import AuditEntry, Team
 from deployments.models import Access, Array, Deployment, WebAddress
 from node.actors.invocation import invoke
 from node.models import Volume
+from tests.support.deployments import factories
+from tests.support.deployments.arrays import TASK, ask
 from tests.support.rows import create_instance_row
-from tests.unit.deployments import world
-from tests.unit.deployments.operations.array.batch import TASK, ask
 from tests.unit.dmsweb.pages.test_pages_arrays import create_array, executors_and_no_probe
 
 pytestmark = pytest.mark.slow
@@ -83,8 +83,10 @@ def test_a_new_consequence_needs_another_confirmation(people):
 
 def test_delete_confirmation_warns_of_affected_schedules_and_unnamed_volumes(people):
     bob, client = people.identity("bob"), people.client("bob")
-    web = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "shop:1"})
-    shop = world.submit_ensemble(people.node, bob, world.make_ensemble({"web": web}), name="shop")
+    web = factories.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "shop:1"}
+    )
+    shop = factories.submit_ensemble(people.node, bob, factories.make_ensemble({"web": web}), name="shop")
     ask(
         bob,
         "schedule/set",

@@ -21,8 +21,8 @@ from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import create_login_link
 from dmsweb.accounts.token.services import create_api_token
 from node.models import Node, Reservation, Volume
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +101,7 @@ def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     deployment = people.deploy("bob")
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
     data = {"action": action, "_selected_action": [row.pk]}
     answer = people.client("alice").post(
@@ -115,7 +115,7 @@ def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     entry = AuditEntry.objects.get(path=f"/dms/node/allocation/{action}")
     assert (entry.source, entry.actor, entry.outcome) == ("admin", people.identity("alice").did, "allowed")
     # Nothing happens to an ended allocation, and the person reads why.
-    world.report_ended(row, "stopped")
+    factories.report_ended(row, "stopped")
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed")
     again = people.client("alice").post(reverse("admin:deployments_allocation_changelist"), data, follow=True)
     explanation = {"stop": "has already ended", "restart": "while it is Running; start it again"}[action]

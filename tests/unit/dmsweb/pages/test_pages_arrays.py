@@ -22,8 +22,8 @@ from deployments.pages.arrays.lines import ArrayLine
 from dmsweb.sockets.live import filter_allowed_groups
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.operations.array.batch import Batch
+from tests.support.deployments import factories
+from tests.support.deployments.arrays import Batch
 from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, make_form_data
 from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
 
@@ -172,7 +172,7 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
         people,
         "0-2",
         Grid=['state==1+1,-0.5,"ü,b"'],
-        Ensemble=world.make_ensemble({"main": world.make_allocation(results=["/out"])}),
+        Ensemble=factories.make_ensemble({"main": factories.make_allocation(results=["/out"])}),
     )
     batch.end(0)
     batch.end(1, 3)
@@ -211,7 +211,9 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
 
 def test_page_shows_image_command_and_size(people):
     execution = {"type": "docker", "image": "trainer:2", "cmd": ["echo", "<b>"]}
-    ensemble = world.make_ensemble({"main": world.make_allocation(executor="docker", execution=execution)})
+    ensemble = factories.make_ensemble(
+        {"main": factories.make_allocation(executor="docker", execution=execution)}
+    )
     page = people.client("bob").get(get_array_url(create_array(people, "0", Ensemble=ensemble))).text
     assert "trainer:2" in page and "echo &#x27;&lt;b&gt;&#x27;" in page and "0.5 cores" in page
 

@@ -12,7 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow
 
@@ -24,11 +24,11 @@ def unmeasured(monkeypatch):
 
 def make_service_ensemble(cores):
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)})
+    return factories.make_ensemble({"one": factories.make_allocation("service", resources=resources)})
 
 
 def submit_service(people, cores, **asked):
-    deployment = world.submit_ensemble(
+    deployment = factories.submit_ensemble(
         people.node, people.identity("bob"), make_service_ensemble(cores), **asked
     )
     deployment_advance(deployment.pk)
@@ -76,7 +76,9 @@ def test_queue_position_is_shown_on_pages_and_in_the_api(people):
 def test_queue_page_explains_the_order_and_sets_weights(people):
     submit_service(people, 2)
     submit_service(people, 1, queue=True)
-    other = world.submit_ensemble(people.node, people.identity("alice"), make_service_ensemble(1), queue=True)
+    other = factories.submit_ensemble(
+        people.node, people.identity("alice"), make_service_ensemble(1), queue=True
+    )
     deployment_advance(other.pk)
     text = people.client("bob").get("/queue/").content.decode()
     assert "bob has used 2 times its entitlement" in text
@@ -156,7 +158,7 @@ def test_quotas_are_shown_and_set_on_their_page(people):
 
 def running_service(people):
     deployment = submit_service(people, 0.5)
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     assert deployment.status == "Running"
@@ -182,7 +184,7 @@ def test_an_ended_deployment_starts_again_from_its_page(people):
     deployment = running_service(people)
     client, path = people.client("bob"), f"/deployments/{deployment.pk}/"
     assert f"{path}start/" not in client.get(path).content.decode()
-    world.report_ended(deployment.allocations.get(), "exit_code", 1)
+    factories.report_ended(deployment.allocations.get(), "exit_code", 1)
     assert deployment_advance(deployment.pk) == "Failed"
     assert f"{path}start/" in client.get(path).content.decode()
     answer = client.post(f"{path}start/", follow=True).content.decode()

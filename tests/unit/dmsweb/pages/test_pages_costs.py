@@ -25,8 +25,8 @@ from dmsweb.cli.cost.contract import contract
 from dmsweb.cli.cost.statement import statement
 from node.actors.invocation import invoke
 from node.models import Notice, Peer
+from tests.support.deployments.billing import HOUR, PartnerSite, make_charged_span
 from tests.support.random_words import strip_random_words
-from tests.unit.deployments.billing.cost.books import HOUR, PartnerSite, make_charged_span
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ODD = '=cmd|"<b>x</b>'

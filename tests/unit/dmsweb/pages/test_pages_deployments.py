@@ -16,8 +16,8 @@ from deployments.pages.examples import extract_leading_comment, load_examples
 from deployments.pages.rules.progress import build_launch_steps
 from deployments.services.timeline import record_timeline_event
 from node.models import Node
+from tests.support.deployments.factories import GIB, make_allocation, make_ensemble
 from tests.support.rows import create_instance_row
-from tests.unit.deployments.world import GIB, make_allocation, make_ensemble
 
 pytestmark = pytest.mark.slow
 

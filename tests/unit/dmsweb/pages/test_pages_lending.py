@@ -13,8 +13,8 @@ from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachin
 from node.actors.invocation import invoke
 from node.models import Peer
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -22,17 +22,19 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 @pytest.fixture
 def guest(people, monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    lab = world.make_owner("physics-lab")
+    lab = factories.make_owner("physics-lab")
     lab.kind = Identity.Kind.PEER
     lab.save()
-    found = FakeOrchestrator(lab, people.node, world.make_ensemble({"fit": world.make_allocation("service")}))
+    found = FakeOrchestrator(
+        lab, people.node, factories.make_ensemble({"fit": factories.make_allocation("service")})
+    )
     found.run("fit")
     return found
 
 
 def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):
-    own = world.make_ensemble({"of-bob": world.make_allocation("service")})
-    deployment_advance(world.submit_ensemble(people.node, people.identity("bob"), own).pk)
+    own = factories.make_ensemble({"of-bob": factories.make_allocation("service")})
+    deployment_advance(factories.submit_ensemble(people.node, people.identity("bob"), own).pk)
     page = people.client("alice").get("/lending/").content.decode()
     assert 'aria-label="Stop fit of physics-lab"' in page
     assert "0.5 of 2 lent · 0.5 yours" in page
@@ -69,7 +71,7 @@ def test_owner_can_pause_lending_stop_a_guest_and_resume(people, guest):
 
 
 def test_user_can_accept_a_site_and_withdraw_the_acceptance(people):
-    did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
+    did = Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello").did
     browser = people.client("bob")
     assert (
         "Take back physics-lab"
@@ -99,7 +101,7 @@ def test_only_team_managers_can_set_the_own_machines_rule_of_a_team(people):
 
 
 def test_rest_accepts_and_returns_the_allowed_machines(people):
-    asked = {"ensemble": world.make_ensemble({"one": world.make_allocation()}), "machines": "own"}
+    asked = {"ensemble": factories.make_ensemble({"one": factories.make_allocation()}), "machines": "own"}
     browser = people.client("bob")
     assert browser.post("/api/v1/deployments/", asked, content_type="application/json").status_code < 300
     assert (
@@ -109,6 +111,6 @@ def test_rest_accepts_and_returns_the_allowed_machines(people):
 
 @pytest.mark.parametrize("machines", ["own", "accepted"])
 def test_deploying_again_keeps_own_machines_only(people, machines):
-    Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
+    Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello")
     page = people.client("bob").get(f"/deployments/new/?again={people.deploy(machines=machines).pk}")
     assert ('name="machines" value="own" checked' in page.text) is (machines == "own")

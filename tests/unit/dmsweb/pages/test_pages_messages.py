@@ -13,7 +13,7 @@ from django.utils import timezone
 from node.models import Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services.outgoing import REVOKE
-from tests.unit.dmsweb.elsewhere import create_known_site
+from tests.support.web.remote_rows import create_known_site
 
 pytestmark = pytest.mark.slow
 

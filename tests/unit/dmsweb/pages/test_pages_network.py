@@ -10,7 +10,7 @@ from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from node.models import Peer
 from node.outside import OUTSIDE
-from tests.unit.node.host_seen import create_known_sites, install_fake_host, make_fake_host
+from tests.support.node.fake_p2p_host import create_known_sites, install_fake_host, make_fake_host
 
 pytestmark = pytest.mark.slow
 

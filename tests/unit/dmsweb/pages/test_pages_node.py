@@ -24,8 +24,8 @@ from node.models import (
 )
 from node.outside import OUTSIDE
 from node.workers.selectors import compute_node_state
-from tests.unit.deployments.world import GIB
-from tests.unit.node.machines import make_node
+from tests.support.deployments.factories import GIB
+from tests.support.node.hardware import make_node
 
 pytestmark = pytest.mark.slow
 

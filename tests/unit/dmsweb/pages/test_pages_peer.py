@@ -12,7 +12,7 @@ from django.utils import timezone
 from node.models import Outgoing, Peer, PeerEvent
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from node.models import Invitation, Peer
 from node.outside import OUTSIDE
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = pytest.mark.slow
 

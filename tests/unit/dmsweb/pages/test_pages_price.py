@@ -14,8 +14,8 @@ from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.deployments.factories import make_allocation, make_ensemble, submit_ensemble
 from tests.support.random_words import strip_random_words
-from tests.unit.deployments.world import make_allocation, make_ensemble, submit_ensemble
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LAB = {"amount": "0", "currency": "EUR", "core": "0.02", "memory": "0.04"}

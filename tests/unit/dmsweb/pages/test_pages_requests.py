@@ -19,8 +19,8 @@ from deployments.placement.bids.selectors import derive_bid_outcome
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
 from node.models import Node, Peer
 from node.outside import OUTSIDE
-from tests.unit.deployments.world import make_allocation, make_ensemble, parse_or_refuse
-from tests.unit.dmsweb.elsewhere import create_known_site
+from tests.support.deployments.factories import make_allocation, make_ensemble, parse_or_refuse
+from tests.support.web.remote_rows import create_known_site
 
 pytestmark = pytest.mark.slow
 

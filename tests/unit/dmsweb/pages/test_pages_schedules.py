@@ -9,10 +9,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from deployments.models import Deployment, Schedule
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
-TASK = world.make_ensemble({"hello": world.make_allocation()}, metadata={"name": "<b>nightly"})
+TASK = factories.make_ensemble({"hello": factories.make_allocation()}, metadata={"name": "<b>nightly"})
 
 
 def test_form_creates_a_schedule_and_reopens_it_for_replacement(people):
@@ -49,7 +49,9 @@ def test_the_list_has_one_line_for_each_schedule_at_a_constant_number_of_queries
 
 def test_service_page_links_to_its_running_hours(people):
     client = people.client("bob")
-    service = world.make_ensemble({"web": world.make_allocation("service")}, hours="mon-fri 08:00-18:00")
+    service = factories.make_ensemble(
+        {"web": factories.make_allocation("service")}, hours="mon-fri 08:00-18:00"
+    )
     page = client.post("/deployments/new/", {"source": json.dumps(service)}, follow=True)
     assert "Hours: Mon-Fri 08:00-18:00 (UTC)" in page.content.decode()
     assert "runs in these hours" in client.get(f"/schedules/{Schedule.objects.get().pk}/").content.decode()

@@ -30,8 +30,8 @@ from deployments.models import Deployment, Job, Part, Version
 from deployments.pages.rules.graph import Curve, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
 from deployments.remote.selectors import list_running_jobs
 from node.models import ShownToken
-from tests.unit.deployments.world import GIB
-from tests.unit.dmsweb.elsewhere import SpreadDeployment, create_known_site, create_remote_node
+from tests.support.deployments.factories import GIB
+from tests.support.web.remote_rows import SpreadDeployment, create_known_site, create_remote_node
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live
 from tests.support.rows import create_instance_row
-from tests.unit.dmsweb.moved import create_moved_deployment
-from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
+from tests.support.web.moved_deployment import create_moved_deployment
+from tests.support.web.socket_client import PATIENCE_S, Socket
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")

@@ -17,7 +17,7 @@ from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from node.actors import invocation
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow
 
@@ -36,17 +36,19 @@ def named(people, name, owner="bob", **values):
 
 
 def start_deployment(people, kind="service", **more):
-    tree = world.make_ensemble({"web": world.make_allocation(kind, **more)}, metadata={"name": "shop"})
-    row = world.submit_ensemble(people.node, people.identity("bob"), tree)
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation(kind, **more)}, metadata={"name": "shop"}
+    )
+    row = factories.submit_ensemble(people.node, people.identity("bob"), tree)
     deployment_advance(row.pk)
     for one in row.allocations.all():
-        world.started(one)
+        factories.started(one)
     assert deployment_advance(row.pk) == "Running"
     return row
 
 
 def end_deployment(row, cause, *code):
-    world.report_ended(row.allocations.get(), cause, *code)
+    factories.report_ended(row.allocations.get(), cause, *code)
     deployment_advance(row.pk)
 
 

@@ -12,10 +12,10 @@ from asgiref.sync import sync_to_async
 
 from dmsweb.proxy.gate import format_visit_cookie_name
 from tests.e2e.browser import run_chromium
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import make_service as described
-from tests.unit.deployments.updating import make_service_ensemble, run_until_settled
-from tests.unit.dmsweb.behind_open import OK, Service, run_site_with_service
+from tests.support.deployments import factories
+from tests.support.deployments.updates import make_service as described
+from tests.support.deployments.updates import make_service_ensemble, run_until_settled
+from tests.support.web.proxied_service import OK, Service, run_site_with_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -32,7 +32,7 @@ class Scene:
         self.service, shop = service, PublishedService(people)
         shop.run(web=described(), api=described())
         run_until_settled(
-            world.submit_ensemble(
+            factories.submit_ensemble(
                 people.node,
                 people.identity("bob"),
                 make_service_ensemble(web=described()) | {"metadata": {"name": "b"}},

@@ -17,8 +17,8 @@ from django.test import Client
 from websockets.utils import accept_key
 
 from dmsweb.proxy.rules.responses import HEAD_MAX_BYTES, InvalidResponseError, ResponseParser
-from tests.unit.deployments.updating import make_service as described
-from tests.unit.dmsweb.behind_open import OK, Service, run_curl, run_site_with_service
+from tests.support.deployments.updates import make_service as described
+from tests.support.web.proxied_service import OK, Service, run_curl, run_site_with_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
 
 pytestmark = pytest.mark.slow

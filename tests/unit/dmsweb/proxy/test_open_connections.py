@@ -41,8 +41,8 @@ from node.pages import live
 from node.peers import exclusions
 from node.volume.services import record_volume_mount
 from tests.support.require import ROOT
+from tests.support.web.socket_client import PATIENCE_S
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
-from tests.unit.dmsweb.sockets.client import PATIENCE_S
 from tests.unit.dmsweb.test_share_matrix import TEAM, ShareScene
 from tests.unit.dmsweb.test_streams_door import ask_allocation, create_guest_allocation
 from tests.unit.test_layout import SOURCE_PACKAGES

@@ -17,7 +17,7 @@ from deployments.models import Allocation, Deployment, WebAddress
 from deployments.operations.cleanup.removal import prune_old_deployments
 from dmsweb.accounts.roles import assign_role
 from node.actors.invocation import invoke
-from tests.unit.deployments.world import make_allocation, make_ensemble
+from tests.support.deployments.factories import make_allocation, make_ensemble
 
 pytestmark = pytest.mark.slow
 

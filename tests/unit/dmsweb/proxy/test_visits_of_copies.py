@@ -23,8 +23,8 @@ from dmsweb.asgi import application
 from dmsweb.proxy import gate, http, middleware
 from node.actors.invocation import invoke
 from node.outside import OUTSIDE as OF_THE_NODE
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     make_service,
     make_service_ensemble,
     run_until_settled,
@@ -53,7 +53,7 @@ class PublishedService:
 
     def run(self, root: Any = None, **services: Any) -> None:
         given = make_service_ensemble(**services) | {"metadata": {"name": "shop"}} | (root or {})
-        self.row = world.submit_ensemble(self.people.node, self.people.identity("bob"), given)
+        self.row = factories.submit_ensemble(self.people.node, self.people.identity("bob"), given)
         run_until_settled(self.row)
         self.ask("publish", EnsembleID="shop", AllocationName="web", Port=80, Access="everybody")
 
@@ -187,7 +187,7 @@ async def test_requests_are_held_while_no_replica_is_ready(shop: PublishedServic
     shop.closed = {"web"}
     waiting = asyncio.gather(*(make_visitor().post("/") for _ in range(10)))
     await run_sync(shop.until, current=True, version__number=2)
-    await sync_to_async(world.started)(await Allocation.objects.aget(version__number=2))
+    await sync_to_async(factories.started)(await Allocation.objects.aget(version__number=2))
     await shop.refused.wait()
     shop.closed = set()
     assert {answer.text for answer in await waiting} == {"web 2"}

@@ -19,11 +19,11 @@ from dmsweb.asgi import application
 from dmsweb.proxy import meter, metered_request, middleware
 from dmsweb.proxy.rules.use import PollDetector
 from node.actors.invocation import invoke
-from tests.unit.deployments import world
-from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import make_service, make_service_ensemble, run_until_settled
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
+from tests.support.web.socket_client import Socket
 from tests.unit.dmsweb.proxy.test_visits_of_copies import make_visitor, run_sync, shop
-from tests.unit.dmsweb.sockets.client import Socket
 from workers.streams.connection import replicas
 
 __all__ = ["shop"]
@@ -170,7 +170,9 @@ async def test_new_deployment_of_the_same_name_takes_no_tokens_from_a_sleeping_o
     await private(sleeper)
     await run_sync(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
     given = make_service_ensemble(web=make_service()) | {"metadata": {"name": "shop"}}
-    namesake = await run_sync(lambda: world.submit_ensemble(sleeper.people.node, sleeper.row.owner, given))
+    namesake = await run_sync(
+        lambda: factories.submit_ensemble(sleeper.people.node, sleeper.row.owner, given)
+    )
     for model in (ServiceToken, WebAddress):
         assert not await model.objects.filter(deployment=namesake).aexists()
 

@@ -8,7 +8,7 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from dmsweb.setup.worker_node import _get_or_create_node
-from tests.unit.dmsweb.elsewhere import create_known_site, create_remote_node
+from tests.support.web.remote_rows import create_known_site, create_remote_node
 
 pytestmark = pytest.mark.django_db
 

@@ -14,8 +14,8 @@ from deployments.models import Deployment
 from dmsweb.home import Home
 from dmsweb.launch.doctor.upgrade import check_upgrade_steps, load_upgrade_steps
 from dmsweb.setup.upgraded import FIRST, FIRST_MISSING_MIGRATION, SHOWN_FOR, SIGNS, record_upgrade_steps
+from tests.support.deployments import factories
 from tests.support.require import ROOT
-from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -23,13 +23,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 @pytest.fixture
 def home(tmp_path: Path) -> Home:
     """The home of a site with a node, and with a deployment that has two containers and a standby."""
-    node = world.make_node()
-    container = world.make_allocation(
+    node = factories.make_node()
+    container = factories.make_allocation(
         "service", executor="docker", execution={"type": "docker", "image": "x"}
     )
-    document = world.make_ensemble({"a": container, "b": container})
+    document = factories.make_ensemble({"a": container, "b": container})
     next(iter(document["nodes"].values()))["redundancy"] = 1
-    Deployment.objects.filter(pk=world.submit_ensemble(node, world.make_owner(), document).pk).update(
+    Deployment.objects.filter(pk=factories.submit_ensemble(node, factories.make_owner(), document).pk).update(
         name="shop"
     )
     found = Home(tmp_path)

@@ -21,8 +21,8 @@ from node.firewall.rules.egress import FirewallVerification
 from node.wake import format_node_queue
 from node.workers import delay
 from node.workers.locks import try_lock_file
-from tests.unit.dmsweb.generated import block_outside_access, create_rows_of_every_kind
-from tests.unit.node.machines import make_node
+from tests.support.node.hardware import make_node
+from tests.support.web.generated_requests import block_outside_access, create_rows_of_every_kind
 from workers.executors.base import ExecutorError
 from workers.network.firewall.firewall import FirewallFindings
 from workers.network.firewall.watch import FirewallWatch

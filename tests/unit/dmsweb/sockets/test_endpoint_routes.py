@@ -12,8 +12,8 @@ from asgiref.testing import ApplicationCommunicator
 from dmsweb.sockets.endpoint_routes import HANDLE_PATH, serve_endpoint_request
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.services.hello import HELLO
-from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
-from tests.unit.node.doorway import Sender, create_local_site
+from tests.support.node.messaging import Sender, create_local_site
+from tests.support.web.socket_client import PATIENCE_S, Socket
 from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, format_known_sender
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

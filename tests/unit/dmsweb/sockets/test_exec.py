@@ -36,7 +36,7 @@ from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
-from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket
 from workers.streams import terminals
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 

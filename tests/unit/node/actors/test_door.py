@@ -12,7 +12,7 @@ from capabilities.services import grant_capabilities, remove_root_anchor, revoke
 from node.actors.dispatch import LIMITER
 from node.actors.invocation import can_invoke, invoke
 from node.actors.rules.limits import ConcurrencyLimits
-from tests.unit.node.doorway import create_local_site
+from tests.support.node.messaging import create_local_site
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 

@@ -23,7 +23,7 @@ from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.handle import Handle
 from node.actors.rules.limits import ConcurrencyLimits
 from node.actors.rules.mailbox import Mailbox
-from tests.unit.node.doorway import DAY_NS, NS, Sender, create_local_site, parse_reply
+from tests.support.node.messaging import DAY_NS, NS, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 WAIT_S = 20

@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors import nonces
 from node.actors.rules.handle import Handle
 from node.models import SeenNonce
-from tests.unit.node.doorway import NS, Sender
+from tests.support.node.messaging import NS, Sender
 
 TO = Handle.from_key(Sender().key.public)
 

@@ -24,11 +24,11 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
 from node.workers.services import mark_lost_nodes, mark_node_offline, record_heartbeat
+from tests.support.deployments.fake_provider import FakeProvider, register_provider
+from tests.support.node.fake_site import make_reachable
+from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
+from tests.support.node.messaging import LocalSite, create_local_site
 from tests.support.tls_proxy import TlsProxy, run_tls_proxy
-from tests.unit.deployments.played_site import FakeProvider, register_provider
-from tests.unit.node.doorway import LocalSite, create_local_site
-from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
-from tests.unit.node.other_site import make_reachable
 from workers.probes import certificates
 from workers.tasks import monitor, peers
 

@@ -18,7 +18,7 @@ from node.allowance.rules import (
     parse_allowance,
 )
 from node.models import Allowance, Node
-from tests.unit.deployments.world import make_node
+from tests.support.deployments.factories import make_node
 
 NAMES = st.text(st.sampled_from("ab.-_ "), min_size=1, max_size=6).filter(
     lambda part: part not in (".", "..")

@@ -35,7 +35,7 @@ from capabilities.token.rules.tokens import (
 )
 from capabilities.token.services import renew_grant
 from node.actors import invocation
-from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.support.node.messaging import LocalSite, create_local_site
 
 pytestmark = pytest.mark.django_db
 HOUR_NS = 3600 * 10**9

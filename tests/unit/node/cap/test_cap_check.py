@@ -21,8 +21,8 @@ from node.models import Peer
 from node.peers.exclusions import clear_blocked_cache
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import LocalSite, Sender, create_local_site, parse_reply
-from tests.unit.node.other_site import FakeSite, make_reachable
+from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.messaging import LocalSite, Sender, create_local_site, parse_reply
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
 CHECK, WHO = "/dms/cap/check", "/test/who"

@@ -20,7 +20,7 @@ from capabilities.token.rules.tokens import TokenList
 from capabilities.token.services import is_expiring_soon
 from node.actors import invocation
 from node.models import NodeEvent
-from tests.unit.node.doorway import LocalSite, create_local_site
+from tests.support.node.messaging import LocalSite, create_local_site
 from workers.tasks import monitor
 
 pytestmark = pytest.mark.django_db

@@ -16,7 +16,7 @@ from node.capability import benchmark
 from node.capability.rules import benchmark as benchmarks
 from node.models import BenchmarkRun, Node, NodeEvent, Reservation
 from node.outside import OUTSIDE
-from tests.unit.node.machines import FACTS, GIB, FixedProbe, make_node
+from tests.support.node.hardware import FACTS, GIB, FixedProbe, make_node
 
 SYSBENCH_CPU = """sysbench 1.0.20 (using system LuaJIT 2.1.0-beta3)
 

@@ -26,8 +26,8 @@ from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.spans import Traces, carried
 from node.models import LoggerSettings, Node, NodeEvent
 from tests.support.collector import Collector, run_collector
+from tests.support.node.hardware import make_node
 from tests.support.services import wait_for
-from tests.unit.node.machines import make_node
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from node.machine.services import hardware, ledger
 from node.machine.services.ledger import LedgerItem
 from node.outside import OUTSIDE
 from node.status.metrics import collect_machine_metrics
-from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
+from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 USE = GpuUse(CARD, 10 * GIB, 75.0, temperature_celsius=61.0, power_watts=200.0, power_limit_watts=300.0)

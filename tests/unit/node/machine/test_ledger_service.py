@@ -15,7 +15,7 @@ from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import compute_cpu_busy_fractions
-from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
+from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 

@@ -16,7 +16,7 @@ from node.machine.services.ledger import LedgerItem
 from node.models import Node, NodeEvent, Onboarding, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import find_latest_usage_sample, local_node
-from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
+from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = pytest.mark.django_db
 

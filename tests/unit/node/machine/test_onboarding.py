@@ -16,7 +16,7 @@ from node.machine.rules.onboarding import (
     validate_onboarding_offer,
 )
 from node.machine.rules.resources import Resources
-from tests.unit.node.machines import FACTS, GIB
+from tests.support.node.hardware import FACTS, GIB
 
 BASE = OnboardingOffer(100, 2 * GIB, 10 * GIB)
 IDLE = Headroom(ram_bytes=15 * GIB)

@@ -13,7 +13,7 @@ from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ports import PortAllocator
 from node.models import Node, Peer, Reservation
 from node.outside import OUTSIDE
-from tests.unit.node.machines import FixedProbe, make_node
+from tests.support.node.hardware import FixedProbe, make_node
 
 pytestmark = pytest.mark.django_db
 

@@ -18,7 +18,7 @@ from node.models import Node, UsageSample
 from node.outside import OUTSIDE
 from node.selectors import host_node, local_node, node_named
 from node.workers.rules import HOST_VARIABLE
-from tests.unit.node.machines import GIB, FixedProbe, make_node, make_usage
+from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 

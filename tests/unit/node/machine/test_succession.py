@@ -27,7 +27,7 @@ from node.models import Node, PortReservation, Reservation, Volume
 from node.outside import OUTSIDE
 from node.selectors import read_row_resources
 from tests.support.examples import count_examples
-from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
+from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 

@@ -13,8 +13,8 @@ from node.actors.rules.handle import Handle
 from node.network.admission import HELLO, REVOCATION
 from node.peers.services import broadcasts
 from node.peers.services.broadcasts import gather_broadcast_replies
-from tests.unit.node.doorway import Sender, create_local_site
-from tests.unit.node.host_seen import FakeP2pHost, install_fake_host
+from tests.support.node.fake_p2p_host import FakeP2pHost, install_fake_host
+from tests.support.node.messaging import Sender, create_local_site
 
 pytestmark = pytest.mark.django_db
 

@@ -26,8 +26,8 @@ from node.models import NodeEvent, Outgoing, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import hello, outgoing
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
-from tests.unit.node.other_site import FakeSite, make_reachable
+from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000

@@ -29,8 +29,8 @@ from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
 from node.peers.services import peers
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
-from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000

@@ -15,9 +15,9 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
 from node.peers.services.peers import upsert_peer
+from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.messaging import create_local_site
 from tests.support.tls_proxy import run_tls_proxy
-from tests.unit.node.doorway import create_local_site
-from tests.unit.node.other_site import FakeSite, make_reachable
 from workers.transport.https import HttpsTransport
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])

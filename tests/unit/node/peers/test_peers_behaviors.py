@@ -17,9 +17,9 @@ from node.models import Peer
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, create_local_site
-from tests.unit.node.host_seen import create_known_sites, install_fake_host, make_fake_host
-from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.fake_p2p_host import create_known_sites, install_fake_host, make_fake_host
+from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.messaging import Sender, create_local_site
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 LIST, SELF, PING = "/dms/node/peers/list", "/dms/node/peers/self", "/dms/node/peers/ping"

@@ -18,8 +18,8 @@ from node.peers.rules.delivery import DeliveryStep, Unreachable
 from node.peers.services import hello, host, network, outgoing, sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import upsert_peer
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
-from tests.unit.node.other_site import ADDRESS, NS, FakeSite, make_reachable
+from tests.support.node.fake_site import ADDRESS, NS, FakeSite, make_reachable
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CONNECT, STATUS = "/dms/node/peers/connect", "/dms/node/status"

@@ -22,8 +22,8 @@ from node.peers.services import reachability
 from node.peers.services.invitations import ACCEPT
 from node.peers.services.peers import record_peer_event
 from node.site.rules import list_invitation_warnings, list_site_invitation_warnings
-from tests.unit.node.doorway import Sender, parse_reply
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import Sender, parse_reply
 from tests.unit.node.peers.test_joining import (
     JOIN,
     accept_invitation,

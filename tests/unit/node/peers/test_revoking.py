@@ -22,8 +22,8 @@ from node.network.admission import REVOCATION, AdmissionLimits, GossipAdmission,
 from node.outside import OUTSIDE
 from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 from workers.p2p.loop.broadcasts.envelopes import BroadcastInspector
 from workers.p2p.site import SiteCalls
 

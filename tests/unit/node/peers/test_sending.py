@@ -18,9 +18,9 @@ from node.peers.rules.addresses import AddressRecord, append_certificate_pin
 from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.services import sending
 from node.peers.services.peers import upsert_peer
+from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.messaging import create_local_site
 from tests.support.tls_proxy import run_tls_proxy
-from tests.unit.node.doorway import create_local_site
-from tests.unit.node.other_site import ADDRESS, FakeSite, make_reachable
 from workers.transport import https
 from workers.transport.https import HttpsTransport
 

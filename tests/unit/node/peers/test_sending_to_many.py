@@ -17,8 +17,8 @@ from node.peers.services import parallel, sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import record_peer_seen, upsert_peer
 from node.peers.services.sending import PeerRequest, PeerResponse, ask_many, build_peer_destination
-from tests.unit.node.doorway import create_local_site
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import create_local_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 

@@ -12,8 +12,8 @@ from node.models import Node, Peer
 from node.peers.selectors.names import SiteNames, derive_peer_identity_name, get_site_name
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import choose_remote_node_name
-from tests.unit.node.doorway import LocalSite, create_local_site
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import LocalSite, create_local_site
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 

@@ -19,7 +19,7 @@ from node.models import Node, Volume
 from node.volume import services as volumes
 from node.volume.person_keys import build_keeper_id, derive_keeper_folder
 from node.volume.rules import compute_settled_bytes, distribute_volume_charges
-from tests.unit.node.machines import GIB, make_node
+from tests.support.node.hardware import GIB, make_node
 
 MIB = 1 << 20
 charges = st.dictionaries(st.sampled_from("abcd"), st.integers(-100, 1_000), min_size=1)

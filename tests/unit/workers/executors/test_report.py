@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from node.models import Node, NodeEvent
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors import services as report
 from workers.executors.base import Availability
 
 
 @pytest.mark.django_db
 def test_executor_change_found_concurrently_creates_one_event(monkeypatch: pytest.MonkeyPatch) -> None:
-    Node.objects.filter(pk=world.make_node().pk).update(executors={})
+    Node.objects.filter(pk=factories.make_node().pk).update(executors={})
     found = {"process": Availability(True)}
     monkeypatch.setattr(report, "availability_report", lambda _: found)
     finders = [Node.objects.get(), Node.objects.get()]

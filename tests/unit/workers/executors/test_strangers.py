@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.models import ForeignContainer
-from tests.unit.deployments.world import make_node
+from tests.support.deployments.factories import make_node
 from workers.executors.base import Cause, ExecutionStats, ExecutorError, ExternalContainer
 from workers.executors.services import ExternalContainerWatch
 

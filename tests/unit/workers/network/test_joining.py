@@ -11,8 +11,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Router
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.support.deployments import factories
+from tests.support.deployments.fake_routers import FakeRouters, enable_engine, make_spread_ensemble
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import build_unreachable_error
 from workers.network import membership_sync
@@ -24,12 +24,12 @@ pytestmark = pytest.mark.django_db
 def router(monkeypatch):
     """This node's part of a network over two machines, for which it has no report yet."""
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    host, other = (enable_engine(world.make_node()) for _ in range(2))
+    host, other = (enable_engine(factories.make_node()) for _ in range(2))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     monkeypatch.setattr(membership_sync, "get_local_node_ids", lambda: (host.pk, host.identity.did))
     handle_node_heartbeat(other, timezone.now(), starting=True)
-    deployment = world.submit_ensemble(
-        host, world.make_owner(), make_spread_ensemble({"web": host.peer_id, "db": other.peer_id})
+    deployment = factories.submit_ensemble(
+        host, factories.make_owner(), make_spread_ensemble({"web": host.peer_id, "db": other.peer_id})
     )
     while not Router.objects.exists():
         deployment_advance(deployment.pk)

@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from tests.unit.workers.p2p.running import RunningHost
+from tests.support.node.p2p_hosts import RunningHost
 from workers.p2p.loop.connections.hole_punching import HolePuncher
 from workers.p2p.loop.outside import WantedPeer
 from workers.p2p.rules.settings import HostSettings

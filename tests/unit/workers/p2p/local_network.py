@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
+from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import run_hosts
 
 with run_hosts(mdns=True) as make:
     one, other = make(), make()

@@ -15,8 +15,8 @@ from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.network.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import RunningHost, extend_goodbye_timeout, record_engines, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import RunningHost, extend_goodbye_timeout, record_engines, run_hosts
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
 

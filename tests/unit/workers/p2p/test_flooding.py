@@ -17,9 +17,9 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
+from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
 from tests.support.site import ROOT
-from tests.unit.workers.p2p.running import run_hosts
 
 gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]

@@ -14,10 +14,10 @@ from capabilities.key.rules.keys import PrivateKey
 from dmsweb.api.actor import deliver_posted_envelope
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
+from tests.support.node.fake_p2p_host import install_fake_host
+from tests.support.node.messaging import Sender, create_local_site
+from tests.support.node.p2p_hosts import is_gossiping, make_broadcast_token, run_hosts
 from tests.support.services import wait_for
-from tests.unit.node.doorway import Sender, create_local_site
-from tests.unit.node.host_seen import install_fake_host
-from tests.unit.workers.p2p.running import is_gossiping, make_broadcast_token, run_hosts
 from workers.transport.libp2p import Libp2pTransport
 
 pytestmark = [

@@ -13,8 +13,8 @@ from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
 from node.peers.services import host as network_view
 from node.peers.services import network
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
 from tests.support.services import wait_for
-from tests.unit.node.doorway import Sender, create_local_site, parse_reply
 from workers.p2p import site as inward
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])

@@ -15,8 +15,8 @@ from node.network.claims import MemberClaim, MemberState
 from node.network.members import MembershipConfig, RosterMember, compute_member_state
 from node.network.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import is_gossiping, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import is_gossiping, run_hosts
 from workers.p2p.loop.storage import (
     load_network_members,
     load_peer_scores,

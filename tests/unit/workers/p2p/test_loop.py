@@ -24,10 +24,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from tests.support.require import require
-from tests.support.services import PATIENCE_S, wait_for
-from tests.support.site import ROOT
-from tests.unit.workers.p2p.running import (
+from tests.support.node.p2p_hosts import (
     RunningHost,
     extend_goodbye_timeout,
     is_gossiping,
@@ -36,6 +33,9 @@ from tests.unit.workers.p2p.running import (
     record_results,
     run_hosts,
 )
+from tests.support.require import require
+from tests.support.services import PATIENCE_S, wait_for
+from tests.support.site import ROOT
 from workers.p2p.loop.outside import WantedPeer
 
 basic_host = pytest.importorskip("libp2p.host.basic_host")

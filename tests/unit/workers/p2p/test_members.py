@@ -20,8 +20,8 @@ from capabilities.key.rules.keys import PrivateKey
 from node.network.claims import MemberClaim, MemberState
 from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
+from tests.support.node.p2p_hosts import record_results, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import record_results, run_hosts
 from workers.p2p.loop.outside import WantedPeer
 
 members = pytest.importorskip("workers.p2p.loop.members")

@@ -8,8 +8,8 @@ pytest.importorskip("libp2p")
 
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import is_gossiping, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import is_gossiping, run_hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32

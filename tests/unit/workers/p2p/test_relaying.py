@@ -22,8 +22,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import RunningHost, is_gossiping, run_hosts
 from tests.support.services import PATIENCE_S, find_free_port, wait_for
-from tests.unit.workers.p2p.running import RunningHost, is_gossiping, run_hosts
 from workers.p2p.loop.outside import WantedPeer
 
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")

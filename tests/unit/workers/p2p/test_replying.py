@@ -10,8 +10,8 @@ pytest.importorskip("libp2p")
 
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
+from tests.support.node.p2p_hosts import RunningHost, is_gossiping, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import RunningHost, is_gossiping, run_hosts
 
 replying = pytest.importorskip("workers.p2p.loop.broadcasts.replies")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]

@@ -12,7 +12,7 @@ pytest.importorskip("libp2p")
 from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
-from tests.unit.workers.p2p.running import RunningHost, record_results, run_hosts
+from tests.support.node.p2p_hosts import RunningHost, record_results, run_hosts
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")

@@ -22,8 +22,8 @@ from node.actors.rules.envelope import Envelope
 from node.network.claims import MemberClaim, MemberState
 from node.network.members import RosterMember
 from node.peers.rules.delivery import Unreachable
+from tests.support.node.p2p_hosts import record_engines, record_results, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import record_engines, record_results, run_hosts
 from workers.p2p.rules.framing import prefix_with_length, read_prefixed_frame
 
 kademlia = pytest.importorskip("libp2p.kad_dht.pb.kademlia_pb2")

@@ -17,8 +17,8 @@ import trio.testing
 
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
+from tests.support.node.p2p_hosts import record_results, run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import record_results, run_hosts
 
 yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")

@@ -6,8 +6,8 @@ import pytest
 
 pytest.importorskip("libp2p")
 
+from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import run_hosts
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 

@@ -18,7 +18,7 @@ from node.machine.services.capacity import CapacityChecker
 from node.models import NetworkHost, Node, NodeEvent
 from node.outside import OUTSIDE
 from tests.support.mmdb import write_database
-from tests.unit.node.doorway import create_local_site
+from tests.support.node.messaging import create_local_site
 from workers.probes import geoip
 from workers.tasks.locating import locate
 

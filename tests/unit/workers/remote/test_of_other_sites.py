@@ -35,13 +35,13 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import upsert_remote_node
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import make_messages_due, step_parts
+from tests.support.node.fake_p2p_host import FakeP2pHost, install_fake_host
+from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.messaging import LocalSite, create_local_site
 from tests.support.rows import create_instance_row
 from tests.support.tls_proxy import TlsProxy, run_tls_proxy
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import make_messages_due, step_parts
-from tests.unit.node.doorway import LocalSite, create_local_site
-from tests.unit.node.host_seen import FakeP2pHost, install_fake_host
-from tests.unit.node.other_site import FakeSite, make_reachable
 from workers.remote import logs
 from workers.remote.samples import RemoteSampler
 from workers.streams.log import storage
@@ -112,8 +112,8 @@ def row(here: LocalSite, there: LogProvider) -> Allocation:
     """An allocation of a running deployment of this site, on a node of that one."""
     peer = upsert_peer(there.record(), Peer.Via.JOINED)
     node = upsert_remote_node(peer, there.key.public.peer_id(), there.actor, {})
-    tree = world.make_ensemble({"one": world.make_allocation("service")})
-    deployment = world.submit_ensemble(here.node, here.person, tree)
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")})
+    deployment = factories.submit_ensemble(here.node, here.person, tree)
     Deployment.objects.filter(pk=deployment.pk).update(
         status=states.RUNNING, running_at=timezone.now(), attempt=3
     )
@@ -229,8 +229,8 @@ def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: LogPr
 
 def beside_another(row: Allocation) -> None:
     """Give the allocation a neighbour, so that its stop does not end the part."""
-    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
-    add_version_if_changed(row.deployment, world.parse_or_refuse(tree)[0], author="")
+    tree = factories.make_ensemble({name: factories.make_allocation("service") for name in ("one", "two")})
+    add_version_if_changed(row.deployment, factories.parse_or_refuse(tree)[0], author="")
     create_instance_row(
         row.deployment, row.node, "here.two", round=3, status="running", attempt=1, execution_id="y-1"
     )

@@ -42,9 +42,9 @@ from node.actors.dispatch import get_behavior, run_and_audit_handler
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import upsert_peer
+from tests.support.deployments import factories
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
-from tests.unit.deployments import world
 from tests.unit.workers.remote.test_of_other_sites import here, row, there
 from workers.executors.base import ExecutionState
 from workers.remote import results_copies
@@ -341,14 +341,14 @@ def test_copies_of_an_ended_job_expire_with_their_files(job):
 
 
 def test_only_jobs_on_online_machines_of_current_releases_are_copied(job, here):
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {
-            "one": world.make_allocation(
+            "one": factories.make_allocation(
                 "task", results=["out"], executor="docker", execution={"type": "docker", "image": "x"}
             )
         }
     )
-    Allocation.objects.update(version=world.submit_ensemble(here.node, here.person, tree).version)
+    Allocation.objects.update(version=factories.submit_ensemble(here.node, here.person, tree).version)
     assert results_copies.list_due_copies() == [job.row.pk]
     for model, change, undo in (
         (Peer, {"version": "0.5.0"}, {"version": "0.6.0"}),

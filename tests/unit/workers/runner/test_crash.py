@@ -20,8 +20,8 @@ from deployments.models import Allocation
 from node.outside import OUTSIDE
 from node.pages import live
 from tests.support import runner as run
+from tests.support.deployments import factories
 from tests.support.examples import get_search_length, get_search_seed, is_full_run
-from tests.unit.deployments import world
 from tests.unit.workers.runner.crash.life import Life
 from tests.unit.workers.runner.crash.points import given_time, in_memory
 from tests.unit.workers.runner.crash.shapes import part
@@ -100,7 +100,7 @@ def test_crash_at_any_step_loses_no_acknowledged_change(
 
 @pytest.mark.django_db(transaction=True)
 def test_service_waits_for_dependencies_after_engine_restart(site: Site) -> None:
-    site.submit(world.make_ensemble({"base": part(), "app": part(depends_on=["base"])}))
+    site.submit(factories.make_ensemble({"base": part(), "app": part(depends_on=["base"])}))
     for _ in range(3):
         site.sweep()
     app, base = Allocation.objects.order_by("name")
@@ -119,7 +119,7 @@ def test_new_version_waits_until_previous_version_releases_its_volume(
     site: Site, name: str, said: str
 ) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
-    tree = world.make_ensemble({"db": part(volume=[volume])})
+    tree = factories.make_ensemble({"db": part(volume=[volume])})
     site.submit(tree, name="shop")
     site.sweep()
     (before,) = Allocation.objects.all()

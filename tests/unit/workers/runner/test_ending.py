@@ -14,7 +14,7 @@ from deployments.lifecycle.allocation.services.assignments import list_node_assi
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause, Execution, ExecutionState
 from workers.runner import reconciliation, stop_actions, sync
 
@@ -27,13 +27,13 @@ DRAINS = {"drain_period": "5m"}
 def test_deployment_ends_after_its_last_execution_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node = world.make_node()
-    tree = world.make_ensemble({name: world.make_allocation() for name in ("one", "two")})
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    node = factories.make_node()
+    tree = factories.make_ensemble({name: factories.make_allocation() for name in ("one", "two")})
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass
     one, two = Allocation.objects.order_by("name")
-    assert world.started(one) and world.started(two)
+    assert factories.started(one) and factories.started(two)
     seen: list[tuple[str, bool]] = []
 
     def remove(execution_id: str) -> None:
@@ -66,12 +66,14 @@ def test_deployment_ends_after_its_last_execution_is_removed(
 def test_removal_triggers_cleanup_only_if_deployment_already_ended(
     monkeypatch: pytest.MonkeyPatch, ended_meanwhile: bool
 ) -> None:
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"one": factories.make_allocation()}),
     )
     deployment_advance(deployment.pk)
     row = Allocation.objects.get()
-    assert world.started(row)
+    assert factories.started(row)
     cleaned: list[str] = []
     executor = SimpleNamespace(
         inspect=lambda key: Execution(
@@ -88,14 +90,14 @@ def test_removal_triggers_cleanup_only_if_deployment_already_ended(
 
 
 def running(kind="task", **execution):
-    allocation = world.make_allocation(kind)
+    allocation = factories.make_allocation(kind)
     allocation["execution"] |= execution
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"one": allocation})
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), factories.make_ensemble({"one": allocation})
     )
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass
-    assert world.started(Allocation.objects.get())
+    assert factories.started(Allocation.objects.get())
     return Allocation.objects.get()
 
 

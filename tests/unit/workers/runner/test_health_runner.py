@@ -13,7 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.health import runner as module
 from workers.runner.health.runner import HealthCheckRunner, HealthWakeup
@@ -63,19 +63,19 @@ class Bench:
         self.engine = Engine()
         self.hands = Held()
         self.wakeup = HealthWakeup()
-        self.node = world.make_node(
-            cpu_centicores=100_000, ram_bytes=900 * world.GIB, disk_bytes=9000 * world.GIB
+        self.node = factories.make_node(
+            cpu_centicores=100_000, ram_bytes=900 * factories.GIB, disk_bytes=9000 * factories.GIB
         )
         for number in range(owners):
-            owner = world.make_owner(f"owner{number}")
+            owner = factories.make_owner(f"owner{number}")
             tree = {
-                f"a{index}": world.make_allocation("service", healthcheck=CHECK | check)
+                f"a{index}": factories.make_allocation("service", healthcheck=CHECK | check)
                 for index in range(count)
             }
-            deployment = world.submit_ensemble(self.node, owner, world.make_ensemble(tree))
+            deployment = factories.submit_ensemble(self.node, owner, factories.make_ensemble(tree))
             deployment_advance(deployment.pk)
         for row in Allocation.objects.all():
-            assert world.started(row)
+            assert factories.started(row)
         self.renew()
 
     def renew(self) -> None:
@@ -182,7 +182,7 @@ def test_new_attempt_resets_health() -> None:
     bench.turn()
     Allocation.objects.update(attempt=2, execution_id="second", status="pending")
     bench.turn(1)
-    assert world.started(bench.row)
+    assert factories.started(bench.row)
     assert (bench.row.health, bench.row.health_checked_at) == ("starting", None)
     bench.wakeup.request_reload()
     assert bench.turn() == 1

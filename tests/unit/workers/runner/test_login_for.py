@@ -9,15 +9,17 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.runner.request import build_work_order
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
 
 def test_a_workload_of_another_site_does_not_get_the_operators_login(settings: Any) -> None:
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"a": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"a": factories.make_allocation()}),
     )
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass

@@ -12,7 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample
 from node.machine.services.ledger import ledger
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.workers.probes.test_gpu_use import HELD, BusyNvml
 from workers.executors.base import Cause, ExecutionStats, ExecutorError
 from workers.probes.gpu_use import take_gpu_snapshot
@@ -52,18 +52,18 @@ def running(node: Node, executor: str = "process") -> Allocation:
     execution: dict[str, Any] = {"type": executor, "cmd": ["true"]}
     if executor == "docker":
         execution["image"] = "busybox"
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service", executor=executor, execution=execution)}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service", executor=executor, execution=execution)}
     )
-    deployment = world.submit_ensemble(node, world.make_owner(f"of-{executor}"), tree)
+    deployment = factories.submit_ensemble(node, factories.make_owner(f"of-{executor}"), tree)
     deployment_advance(deployment.pk)
     allocation = deployment.allocations.get()
-    assert world.started(allocation)
+    assert factories.started(allocation)
     return allocation
 
 
 def test_cpu_percent_needs_two_readings_and_first_sample_is_kept() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
     assert [
@@ -78,7 +78,7 @@ def test_cpu_percent_needs_two_readings_and_first_sample_is_kept() -> None:
 
 
 def test_hanging_executor_does_not_lose_samples_of_others() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     running(node, "docker")
     mine = running(node)
     measuring = samples.Sampler(node, {"docker": Hanging(), "process": Counting()})  # type: ignore[dict-item]
@@ -87,18 +87,18 @@ def test_hanging_executor_does_not_lose_samples_of_others() -> None:
 
 
 def test_ended_allocations_are_no_longer_sampled_or_tracked() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
     measuring.sample_allocations()
-    world.report_ended(allocation, "completed")
+    factories.report_ended(allocation, "completed")
     assert measuring.sample_allocations() == 0
     assert measuring._previous_readings == {}
 
 
 def test_sample_includes_usage_of_granted_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
     """Against a stand-in for NVML: no GPU exists on a test machine."""
-    node = world.make_node()
+    node = factories.make_node()
     allocation = running(node)
     Allocation.objects.update(granted=allocation.granted | {"gpus": [HELD.document()]})
     monkeypatch.setattr(samples, "take_gpu_snapshot", lambda: take_gpu_snapshot(BusyNvml()))
@@ -121,7 +121,7 @@ class Hungry(Counting):
     def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         told = super().read_stats(execution_ids)
         return {
-            key: replace(one, ram_used_bytes=9 * world.GIB, ram_cache_bytes=self.cache)
+            key: replace(one, ram_used_bytes=9 * factories.GIB, ram_cache_bytes=self.cache)
             for key, one in told.items()
         }
 
@@ -132,16 +132,16 @@ class Hungry(Counting):
 def test_memory_eviction_ignores_reclaimable_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node = world.make_node()
+    node = factories.make_node()
     running(node)
     hungry = Hungry(0)
     samples.Sampler(node, {"process": hungry}).sample_allocations()  # type: ignore[dict-item]
     assert len(hungry.killed) == 1
-    assert ledger(node).over_ram_bytes == 9 * world.GIB - 256 * 2**20
+    assert ledger(node).over_ram_bytes == 9 * factories.GIB - 256 * 2**20
     assert "the 8 GiB of memory" in hungry.killed[0] and "256 MiB: 9 GiB" in hungry.killed[0]
     # Nobody is over: the offer does not matter, and is not read.
     monkeypatch.delattr(samples, "find_onboarded_resources")
-    cached = Hungry(9 * world.GIB)
+    cached = Hungry(9 * factories.GIB)
     samples.Sampler(node, {"process": cached}).sample_allocations()  # type: ignore[dict-item]
     assert cached.killed == []
     assert ledger(node).over_ram_bytes == 0

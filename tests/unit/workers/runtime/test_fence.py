@@ -15,7 +15,7 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, rec
 from deployments.models import Allocation
 from node.models import Node
 from node.workers.selectors import NODE_LOST_TIMEOUT
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
 from workers.runner import reconciliation
 from workers.runtime import fencing, heartbeat, lifecycle
@@ -112,7 +112,7 @@ def test_lease_from_an_earlier_boot_is_ignored(tmp_path: Path, monkeypatch: pyte
 @pytest.fixture
 def further(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> tuple[Node, Engine]:
     """A further machine of a site as its own worker sees it."""
-    host, node = world.make_node(), world.make_node()
+    host, node = factories.make_node(), factories.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(node.pk))
     monkeypatch.setenv("DMS_HOST_DID", host.identity.did)
     monkeypatch.delenv("DMS_RELEASE", raising=False)

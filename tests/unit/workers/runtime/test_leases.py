@@ -13,10 +13,10 @@ from capabilities.services import ensure_peer_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
 from node.workers.rules import HOST_VARIABLE
+from tests.support.deployments.fake_orchestrator import allocate
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import LocalSite
 from tests.support.runner import InlineRunner
-from tests.unit.deployments.played_orchestrator import allocate
-from tests.unit.node.doorway import LocalSite
-from tests.unit.node.other_site import FakeSite
 from tests.unit.workers.tasks.test_jobs_told import ID, here, orchestrator  # noqa: F401 - fixtures
 from workers.runtime import leases
 from workers.runtime.leases import JobLeaseKeeper

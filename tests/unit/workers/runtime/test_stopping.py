@@ -29,8 +29,8 @@ from node.models import BenchmarkRun, Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services import outgoing
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
-from tests.unit.deployments import world
-from tests.unit.node.machines import FixedProbe
+from tests.support.deployments import factories
+from tests.support.node.hardware import FixedProbe
 from workers.probes import benchmark as probes
 from workers.storage.files.downloads import ensure_downloaded
 from workers.storage.files.store import BundleStore
@@ -88,8 +88,10 @@ def test_interrupted_request_to_a_site_stays_due_without_counting_a_try(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, part_ask_timeout_s=2 * WAIT_S))
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"one": factories.make_allocation()}),
     )
     with silent_server() as address:
         peer = site_at(address)
@@ -104,7 +106,7 @@ def test_interrupted_request_to_a_site_stays_due_without_counting_a_try(
 
 @pytest.mark.django_db(databases=["default", "nonces"])
 def test_interrupted_message_delivery_does_not_count_as_an_attempt() -> None:
-    world.make_node()
+    factories.make_node()
     with silent_server() as address:
         peer, never = site_at(address), timezone.now().replace(year=2100, day=1)
         Outgoing.objects.create(peer=peer, key="one", behavior="/public/status", payload={}, expires_at=never)
@@ -118,9 +120,9 @@ def test_interrupted_message_delivery_does_not_count_as_an_attempt() -> None:
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
-    node = world.make_node()
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    node = factories.make_node()
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     with silent_server() as address:
         request = BidRequest.objects.create(
@@ -157,7 +159,7 @@ def test_interrupted_benchmark_is_requested_again(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(
         FixedProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
     )
-    node = world.make_node()
+    node = factories.make_node()
     row = benchmark.request_benchmark(node)
     signal_worker_stop()
     with pytest.raises(Interrupted):
@@ -173,7 +175,7 @@ def test_abandoned_benchmark_stores_no_results(monkeypatch: pytest.MonkeyPatch) 
 
     monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     monkeypatch.setattr(FixedProbe, "benchmark", paused)
-    node = world.make_node()
+    node = factories.make_node()
     benchmark.measure(benchmark.request_benchmark(node).pk)
     assert BenchmarkRun.objects.get().status == "failed"
 

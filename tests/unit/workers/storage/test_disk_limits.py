@@ -10,7 +10,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
 from node.volume.services import record_volume_mount, start_volume_charge
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause
 from workers.executors.docker.usage import find_fullest_folder
 from workers.runner import disks
@@ -39,11 +39,11 @@ class Engine:
 @pytest.fixture
 def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     """A service with 1 GiB of disk that mounts the volume `data`."""
-    node, owner = world.make_node(), world.make_owner()
-    mounting = world.make_allocation(
+    node, owner = factories.make_node(), factories.make_owner()
+    mounting = factories.make_allocation(
         "service", volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d"}]
     )
-    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"app": mounting}))
+    deployment = factories.submit_ensemble(node, owner, factories.make_ensemble({"app": mounting}))
     deployment_advance(deployment.pk)
     found = deployment.allocations.get()
     volume = record_volume_mount(node, owner=owner, folder="f", name="data", now=timezone.now())

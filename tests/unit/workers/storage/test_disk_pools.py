@@ -16,8 +16,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Quota
 from node.models import Volume
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import PartnerSite
+from tests.support.deployments import factories
+from tests.support.deployments.billing import PartnerSite
 from workers.executors.base import Cause
 from workers.runner import free_disk
 from workers.streams.log.storage import RESULTS, get_attempt_folder
@@ -64,9 +64,11 @@ def machine(db: None, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 def submit_job(offer_gib: int = 50, **changes: Any) -> Allocation:
-    task = world.make_allocation(resources=RESOURCES, results=["out", "logs"]) | changes
-    node = world.make_node(disk_bytes=offer_gib * GIB)
-    deployment = world.submit_ensemble(node, world.make_owner(), world.make_ensemble({"main": task}))
+    task = factories.make_allocation(resources=RESOURCES, results=["out", "logs"]) | changes
+    node = factories.make_node(disk_bytes=offer_gib * GIB)
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"main": task})
+    )
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 
@@ -110,7 +112,9 @@ def test_job_is_ended_above_its_disk_quota(machine: Machine) -> None:
 def test_jobs_on_other_nodes_draw_on_the_same_quota(machine: Machine) -> None:
     job, other = submit_job(), submit_job()
     Quota.objects.create(identity=job.owner, disk_bytes=20 * GIB)
-    Allocation.objects.filter(pk=other.pk).update(owner=job.owner, node=world.make_node(), status="running")
+    Allocation.objects.filter(pk=other.pk).update(
+        owner=job.owner, node=factories.make_node(), status="running"
+    )
     other.samples.create(at=timezone.now(), attempt=other.attempt, disk_used_bytes=6 * GIB)
     assert (is_ended(job, 15), is_ended(job, 16)) == (False, True)
 
@@ -123,7 +127,7 @@ def test_job_is_limited_by_the_share_of_one_owner(machine: Machine) -> None:
 
 
 def test_job_is_limited_by_the_disk_in_its_contract(machine: Machine) -> None:
-    partner = PartnerSite(world.make_node())
+    partner = PartnerSite(factories.make_node())
     contract = partner.contract(resource_configuration={"disk": {"size": 8 * GIB}})
     guest = partner.guest("main", contract=contract, resources=RESOURCES)
     guest.run("main")

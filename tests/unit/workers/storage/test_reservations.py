@@ -20,8 +20,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.placement.quota.services import set_quota
 from node.volume.services import record_volume_mount, start_volume_charge, sum_charges_by_allocation
+from tests.support.deployments import factories
 from tests.support.require import require
-from tests.unit.deployments import world
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
 from workers.executors.order import Mount
@@ -42,7 +42,7 @@ class Machine:
     """A node with real volumes of one owner. Its services write nothing to their own disks."""
 
     def __init__(self) -> None:
-        self.node, self.owner = world.make_node(), world.make_owner()
+        self.node, self.owner = factories.make_node(), factories.make_owner()
         self.folder = get_volume_folder(settings.DMS_HOME.root, uuid.uuid4().hex, "")
 
     def add_volume(self, name: str = "data") -> UploadTarget:
@@ -54,14 +54,14 @@ class Machine:
         return UploadTarget(self.node, volume_id=row.pk)
 
     def add_service(self, volume: UploadTarget | None, **disk: str) -> Allocation:
-        spec = world.make_allocation(
+        spec = factories.make_allocation(
             "service", volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d"}]
         )
         spec["resources"]["disk"] = disk
-        deployment = world.submit_ensemble(
+        deployment = factories.submit_ensemble(
             self.node,
             self.owner,
-            world.make_ensemble({"app": spec}),
+            factories.make_ensemble({"app": spec}),
             name=f"app-{Allocation.objects.count()}",
         )
         deployment_advance(deployment.pk)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.packed import store_bundle
+from tests.support.bundles import store_bundle
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 

@@ -18,11 +18,11 @@ from deployments.rules.paths import build_ensemble_path
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import commit
-from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import LocalSite, create_local_site
-from tests.unit.node.other_site import FakeSite, make_reachable
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_orchestrator import commit
+from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.messaging import LocalSite, create_local_site
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -35,7 +35,7 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
     with create_local_site() as made:
         Node.objects.update(executors={"process": {"available": True}})
         Onboarding.objects.create(
-            node=made.node, cpu_centicores=200, ram_bytes=8 * world.GIB, disk_bytes=50 * world.GIB
+            node=made.node, cpu_centicores=200, ram_bytes=8 * factories.GIB, disk_bytes=50 * factories.GIB
         )
         yield made
 
@@ -46,7 +46,7 @@ def orchestrator(here: LocalSite) -> Iterator[FakeSite]:
     with make_reachable(FakeSite(answer=lambda envelope: {"Wanted": True})) as other:
         upsert_peer(other.record(), Peer.Via.JOINED)
         owner = ensure_peer_identity(other.did)
-        tree = world.make_ensemble({"one": world.make_allocation("service")})
+        tree = factories.make_ensemble({"one": factories.make_allocation("service")})
         ensemble, _ = parse_or_refuse(tree)
         respond_to_bid_request(
             owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now()

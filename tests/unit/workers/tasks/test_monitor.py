@@ -11,7 +11,7 @@ from node.machine.rules.resources import Resources
 from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, Reservation, SeenNonce, UsageSample
 from node.outside import OUTSIDE
-from tests.unit.node.machines import GIB, FixedProbe, make_node
+from tests.support.node.hardware import GIB, FixedProbe, make_node
 from workers.runtime.schedule import BEAT_SCHEDULE
 from workers.runtime.task_locks import run_exclusively
 from workers.tasks import monitor

@@ -9,8 +9,8 @@ from django.utils import timezone
 from deployments.models import Part
 from node.models import Node, UsageSample
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.node.machines import FACTS, FixedProbe, make_node
+from tests.support.deployments import factories
+from tests.support.node.hardware import FACTS, FixedProbe, make_node
 from workers.runner import reconciliation
 from workers.runtime import lifecycle
 from workers.tasks import execute
@@ -18,7 +18,7 @@ from workers.tasks import execute
 
 @pytest.mark.django_db
 def test_executions_are_reconciled_even_if_other_startup_steps_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    node, done = world.make_node(), []
+    node, done = factories.make_node(), []
 
     def fail(*_: object, **__: object) -> None:
         raise OperationalError("away")
@@ -34,9 +34,9 @@ def test_executions_are_reconciled_even_if_other_startup_steps_fail(monkeypatch:
 
 @pytest.mark.django_db
 def test_leases_of_the_previous_worker_are_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = world.make_node()
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    node = factories.make_node()
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     Part.objects.create(deployment=deployment, site="did:key:zOther", epoch=1, lease_until=timezone.now())
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)

@@ -6,14 +6,14 @@ import pytest
 
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 
 @pytest.fixture
 def node(db, settings, monkeypatch) -> Node:
     settings.FIREWALL = True
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    made = world.make_node()
+    made = factories.make_node()
     made.hardware = {"address": "192.168.7.2"}
     made.save()
     return made

@@ -15,14 +15,14 @@ from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import NodeEvent
 from tests.support import plain_executor
-from tests.support.executor_package import use_executor_package
-from tests.unit.deployments import world
-from tests.unit.deployments.access.firewall.guests import (
+from tests.support.deployments import factories
+from tests.support.deployments.guest_jobs import (
     commit_bid,
     create_known_site,
     make_container_ensemble,
     request_bid,
 )
+from tests.support.executor_package import use_executor_package
 
 BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
@@ -33,7 +33,10 @@ def declined(guest, tree):
 
 def declined_to_own(node, tree):
     found = offers(
-        node, RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree)[0]), None, owner=world.make_owner()
+        node,
+        RequestedEnsemble.from_ensemble(factories.parse_or_refuse(tree)[0]),
+        None,
+        owner=factories.make_owner(),
     )
     return [line["check"] for line in found["here"]]
 
@@ -46,7 +49,7 @@ def test_node_bids_before_its_first_firewall_check_and_after_a_passed_one(node):
 
 
 def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node):
-    guest, owner = create_known_site("lab"), world.make_owner()
+    guest, owner = create_known_site("lab"), factories.make_owner()
     record_firewall_verification(node, BROKEN)
     assert declined(guest, make_container_ensemble()) == ["firewall"]
     assert "nft" not in str(request_bid(guest, make_container_ensemble()).reasons)
@@ -59,7 +62,7 @@ def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node):
 def test_work_that_needs_no_firewall_is_accepted_despite_a_failed_check(node):
     guest = create_known_site("lab")
     record_firewall_verification(node, BROKEN)
-    assert declined(guest, world.make_ensemble({"one": world.make_allocation()})) == []
+    assert declined(guest, factories.make_ensemble({"one": factories.make_allocation()})) == []
     assert declined_to_own(node, make_container_ensemble()) == []
     update_firewall_rule(node, "lab", reach="everything", by=guest)
     assert declined(guest, make_container_ensemble()) == []
@@ -94,7 +97,7 @@ def test_firewall_setting_comes_from_the_worker_of_the_node(node, settings):
 
 def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
     request = RequestedEnsemble.from_ensemble(
-        world.parse_or_refuse(make_container_ensemble(egress="none"))[0]
+        factories.parse_or_refuse(make_container_ensemble(egress="none"))[0]
     )
     assert request.nodes[0].document()["Allowances"] == ["egress"]
     assert LATER_FEATURES["egress"] == "0.3.0"
@@ -102,7 +105,7 @@ def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
 
 def test_update_to_egress_none_replaces_the_instances():
     before, after = (
-        build_desired_allocations(world.parse_or_refuse(tree)[0])
+        build_desired_allocations(factories.parse_or_refuse(tree)[0])
         for tree in (make_container_ensemble(), make_container_ensemble(egress="none"))
     )
     assert before["web"].hash != after["web"].hash
@@ -112,7 +115,7 @@ def test_egress_none_is_refused_with_host_networking():
     tree = make_container_ensemble(egress="none")
     tree["allocations"]["web"]["execution"]["network_mode"] = "host"
     with pytest.raises(Refusal, match="`egress: none` cannot hold"):
-        world.parse_or_refuse(tree)
+        factories.parse_or_refuse(tree)
 
 
 def test_timeline_records_each_change_of_the_firewall_check_once(node):
@@ -129,7 +132,7 @@ def test_timeline_records_each_change_of_the_firewall_check_once(node):
 def test_sandboxes_without_control_groups_are_declined_only_to_other_sites(node):
     node.executors["process"] = {"available": True, "unlimited": ["CPU", "memory"]}
     node.save(update_fields=["executors"])
-    ensemble = world.make_ensemble({"one": world.make_allocation()})
+    ensemble = factories.make_ensemble({"one": factories.make_allocation()})
     assert declined(create_known_site("lab"), ensemble) == ["executor"]
     assert declined_to_own(node, ensemble) == []
 
@@ -138,7 +141,7 @@ def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(n
     def is_declined(owner, *, sealed=False):
         return bool(list_firewall_decline_reasons(node, owner, [("plain", "executor")], sealed=sealed))
 
-    guest, owner = create_known_site("lab"), world.make_owner()
+    guest, owner = create_known_site("lab"), factories.make_owner()
     record_firewall_verification(node, FirewallVerification(True))
     source = Path(plain_executor.__file__).read_text()
     with use_executor_package(tmp_path, source, {"plain": "PlainExecutor"}):

@@ -18,8 +18,8 @@ from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerifica
 from node.firewall.rules.openings import format_opening
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.access.firewall.guests import create_known_site, get_job, make_container_ensemble
+from tests.support.deployments import factories
+from tests.support.deployments.guest_jobs import create_known_site, get_job, make_container_ensemble
 from workers.executors.base import ExecutorError
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request, build_work_order
@@ -33,7 +33,7 @@ def reach(deployment, node):
 
 
 def own(node, tree):
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment
 
@@ -112,7 +112,7 @@ def test_work_that_joins_another_network_inherits_its_egress_rules(node):
     def joining(other, **root):
         tree = make_container_ensemble(**root)
         tree["allocations"]["web"]["execution"]["deployment_network"] = other.pk
-        deployment = world.submit_ensemble(node, other.owner, tree)
+        deployment = factories.submit_ensemble(node, other.owner, tree)
         deployment_advance(deployment.pk)
         return deployment.instances.get()
 

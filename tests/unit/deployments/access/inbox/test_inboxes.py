@@ -19,10 +19,10 @@ from node.actors.invocation import receive
 from node.actors.rules.handle import Handle
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import allocate, commit
-from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import LocalSite, Sender, create_local_site, parse_reply
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_orchestrator import allocate, commit
+from tests.support.node.messaging import LocalSite, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ID = "ab" * 32
@@ -35,7 +35,7 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Any:
     with create_local_site() as made:
         Node.objects.update(executors={"process": {"available": True}})
         Onboarding.objects.create(
-            node=made.node, cpu_centicores=200, ram_bytes=8 * world.GIB, disk_bytes=50 * world.GIB
+            node=made.node, cpu_centicores=200, ram_bytes=8 * factories.GIB, disk_bytes=50 * factories.GIB
         )
         made.node.refresh_from_db()
         yield made
@@ -46,8 +46,8 @@ def orchestrator(here: LocalSite) -> Sender:
     """A site whose ensemble runs here: one allocation, started."""
     sender = Sender()
     owner = Identity.objects.create(did=sender.did, kind=Identity.Kind.PEER, name="orchestrator")
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
     )
     ensemble, _ = parse_or_refuse(tree)
     respond_to_bid_request(owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now())
@@ -55,7 +55,7 @@ def orchestrator(here: LocalSite) -> Sender:
     grant_ensemble_access(sender.did, ID)
     allocate(owner)
     deployment_advance(ID)
-    world.started(Allocation.objects.get())
+    factories.started(Allocation.objects.get())
     Allocation.objects.update(health="healthy")
     assert deployment_advance(ID) == states.RUNNING
     return sender
@@ -139,11 +139,11 @@ def test_unknown_behavior_refusal_lists_the_supported_ones(here: LocalSite, orch
 @pytest.fixture
 def own(here: LocalSite) -> Deployment:
     """A running deployment of the site's own: one allocation."""
-    deployment = world.submit_ensemble(
-        here.node, here.person, world.make_ensemble({"one": world.make_allocation("service")})
+    deployment = factories.submit_ensemble(
+        here.node, here.person, factories.make_ensemble({"one": factories.make_allocation("service")})
     )
     deployment_advance(deployment.pk)
-    world.started(Allocation.objects.get())
+    factories.started(Allocation.objects.get())
     deployment_advance(deployment.pk)
     return deployment
 
@@ -162,7 +162,7 @@ def test_root_can_message_allocations_of_local_deployments(here: LocalSite, own:
     assert said(root, "/dms/allocation/restart")["OK"]
     assert Allocation.objects.get().stopping
     assert said(root, "/dms/allocation/shutdown")["OK"]
-    world.report_ended(Allocation.objects.get(), "stopped")
+    factories.report_ended(Allocation.objects.get(), "stopped")
     assert said(root, "/dms/allocation/start") == {"OK": True}
     assert Allocation.objects.get().status == "pending"
     refused = said(Sender(), "/dms/allocation/stats")

@@ -27,10 +27,10 @@ from deployments.submission.services import list_submission_warnings
 from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.support.deployments import factories
+from tests.support.deployments.fake_routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.support.deployments.updates import change_ensemble
 from tests.unit.deployments.engine.test_lost_machines import mark_lost, mark_lost_long_ago
-from tests.unit.deployments.updating import change_ensemble
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Nodes = tuple[Node, Node, Node]
@@ -40,7 +40,7 @@ Nodes = tuple[Node, Node, Node]
 def nodes(monkeypatch: pytest.MonkeyPatch) -> Nodes:
     """The host and two further machines, each with an engine of its own."""
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    host, left, right = (enable_engine(world.make_node()) for _ in range(3))
+    host, left, right = (enable_engine(factories.make_node()) for _ in range(3))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in (left, right):
         handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -54,7 +54,7 @@ def machines() -> FakeRouters:
 
 def submitted(nodes: Nodes, **root: Any) -> Deployment:
     tree = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, **root)
-    return world.submit_ensemble(nodes[0], world.make_owner(), tree)
+    return factories.submit_ensemble(nodes[0], factories.make_owner(), tree)
 
 
 def plan() -> NetworkPlan:
@@ -110,7 +110,7 @@ def test_waiting_for_routers_times_out_with_a_timeline_event(nodes: Nodes) -> No
 
 def test_a_deployment_on_one_machine_has_no_router(nodes: Nodes, machines: FakeRouters) -> None:
     tree = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[1].peer_id})
-    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree))
     assert (deployment.status, deployment.has_subnet, Router.objects.count()) == (states.RUNNING, False, 0)
 
 
@@ -127,7 +127,10 @@ def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes,
 @pytest.mark.parametrize(("engine", "warnings"), [("its own", 0), ("", 1)])
 def test_a_submission_warns_only_if_a_machine_cannot_route(nodes: Nodes, engine: str, warnings: int) -> None:
     Node.objects.filter(pk=nodes[2].pk).update(router_engine=engine)
-    tree, owner = make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}), world.make_owner()
+    tree, owner = (
+        make_spread_ensemble({"web": nodes[1].peer_id, "db": nodes[2].peer_id}),
+        factories.make_owner(),
+    )
     assert len(list_submission_warnings(owner, parse_submitted_file(tree))) == warnings
 
 
@@ -136,7 +139,7 @@ def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
 ) -> None:
     Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
     tree = make_spread_ensemble(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
-    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree))
     assert {one.name for one in plan().names} == {"web", "db"}
     assert f"{nodes[0].name} runs an earlier release" in list_placement_warnings(deployment)[0].message
 
@@ -167,7 +170,9 @@ def test_machine_that_reports_it_cannot_join_is_not_waited_for(
 def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: FakeRouters) -> None:
     first = nodes[1]
     deployment = machines.settle(
-        world.submit_ensemble(nodes[0], world.make_owner(), make_spread_ensemble({"web": first.peer_id}))
+        factories.submit_ensemble(
+            nodes[0], factories.make_owner(), make_spread_ensemble({"web": first.peer_id})
+        )
     )
     change_ensemble(deployment, make_spread_ensemble({"web": first.peer_id, "db": nodes[2].peer_id}))
     deployment_advance(deployment.pk)
@@ -306,7 +311,10 @@ def test_subnet_join_makes_the_orchestrator_a_member_beside_one_machine(
     nodes: Nodes, machines: FakeRouters
 ) -> None:
     tree = make_spread_ensemble({"web": nodes[1].peer_id}, subnet={"join": True})
-    assert machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree)).status == states.RUNNING
+    assert (
+        machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree)).status
+        == states.RUNNING
+    )
     assert {one.id: one.host for one in plan().members} == {nodes[0].peer_id: True, nodes[1].peer_id: False}
 
 
@@ -315,7 +323,7 @@ def test_subnet_join_needs_a_router_only_while_work_is_on_another_machine(
 ) -> None:
     here, join = {"web": nodes[0].peer_id}, {"join": True}
     deployment = machines.settle(
-        world.submit_ensemble(nodes[0], world.make_owner(), make_spread_ensemble(here, subnet=join))
+        factories.submit_ensemble(nodes[0], factories.make_owner(), make_spread_ensemble(here, subnet=join))
     )
     assert (deployment.status, Router.objects.count()) == (states.RUNNING, 0)
     change_ensemble(deployment, make_spread_ensemble(here | {"db": nodes[1].peer_id}, subnet=join))
@@ -347,7 +355,7 @@ def test_dns_name_moves_to_the_machine_that_replaces_a_lost_one(
     tree = make_spread_ensemble({"web": nodes[0].peer_id, "db": ""})
     tree["nodes"]["at-db"] = {"allocations": ["db"], "failure_recovery": "redeploy", "redundancy": standbys}
     tree["allocations"]["web"]["resources"]["cpu"] = {"cores": 2}  # nothing else has room beside it
-    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree))
     lost, old = deployment.allocations.get(name="db").node, address_of("db")
     (other,) = {*nodes[1:]} - {lost}
     assert (plan().find_member(other.peer_id) is not None) == bool(standbys)
@@ -364,7 +372,7 @@ def test_dns_name_moves_to_the_machine_that_replaces_a_lost_one(
 def test_one_ensemble_node_with_a_standby_has_no_router(nodes: Nodes, machines: FakeRouters) -> None:
     tree = make_spread_ensemble({"db": ""})
     tree["nodes"]["at-db"] = {"allocations": ["db"], "redundancy": 1}
-    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree))
+    deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree))
     assert (deployment.instances.count(), Router.objects.count()) == (2, 0)
 
 
@@ -382,7 +390,7 @@ def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: FakeR
         shares = ((one.id, share) for one in plan().members for share in one.shares)
         return [key for key, share in shares if IPv4Address("172.28.0.254") in list_share_addresses(share)]
 
-    deployment = machines.settle(world.submit_ensemble(nodes[0], world.make_owner(), tree(nodes[2])))
+    deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree(nodes[2])))
     assert holders() == [nodes[2].peer_id]
     change_ensemble(deployment, tree(nodes[0]))
     machines.settle(deployment, start=False)

@@ -25,15 +25,9 @@ from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.services import sending
-from tests.unit.deployments import world
-from tests.unit.deployments.access.subnet.routers import (
-    FakeRouters,
-    derive_key,
-    enable_engine,
-    make_spread_ensemble,
-)
-from tests.unit.deployments.played_orchestrator import ID, FakeOrchestrator
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
+from tests.support.deployments.fake_provider import (
     CHANGING,
     WHOLE,
     FakeProvider,
@@ -44,8 +38,14 @@ from tests.unit.deployments.played_site import (
     simulate_silence,
     step_parts,
 )
-from tests.unit.deployments.updating import run_worker_step
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments.fake_routers import (
+    FakeRouters,
+    derive_key,
+    enable_engine,
+    make_spread_ensemble,
+)
+from tests.support.deployments.updates import run_worker_step
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -67,7 +67,7 @@ class Pair:
         del tree["nodes"]["at-one"]
         tree["nodes"]["n"] = {"allocations": ["one"], "failure_recovery": "redeploy"}
         tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 4}
-        self.deployment = world.submit_ensemble(here.node, here.root, tree)
+        self.deployment = factories.submit_ensemble(here.node, here.root, tree)
         deployment_advance(self.deployment.pk)
         collect_bids(self.deployment)
 
@@ -164,7 +164,7 @@ def test_undelivered_plan_does_not_delay_marking_a_silent_site_lost(pair: Pair, 
 @pytest.fixture
 def site(monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node, other = enable_engine(world.make_node()), world.make_owner("orchestrator")
+    node, other = enable_engine(factories.make_node()), factories.make_owner("orchestrator")
     other.kind = other.Kind.PEER
     other.save()
     return FakeOrchestrator(other, node, make_spread_ensemble({"one": node.peer_id}))
@@ -188,10 +188,10 @@ def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(
     due = find_due_job_report(ID, timezone.now())
     assert due is not None and due.state.wire()["Network"] == [report.model_dump(mode="json")]
     site.wish("run", "one").send(network=plan_with(site))
-    world.started(site.row("one"))
+    factories.started(site.row("one"))
     site.wish("stop", "one").send(network=plan_with(site))
     assert Router.objects.exists()
-    world.report_ended(site.row("one"), "stopped", None)
+    factories.report_ended(site.row("one"), "stopped", None)
     assert deployment_advance(ID) == states.COMPLETED
     assert not Router.objects.exists() and "Network" not in respond_with_job_report(ID, timezone.now()).wire()
 

@@ -19,7 +19,7 @@ from deployments.access.subnet.rules.segments import collect_party_networks
 from deployments.access.subnet.rules.shares import list_share_addresses
 from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, NetworkPlan, Report
 from deployments.spec.ensemble.workload.networks import Network
-from tests.unit.deployments.access.subnet.routers import FakeRouters, derive_endpoint, derive_key
+from tests.support.deployments.fake_routers import FakeRouters, derive_endpoint, derive_key
 
 pytestmark = pytest.mark.slow
 

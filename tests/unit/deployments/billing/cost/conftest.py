@@ -8,8 +8,8 @@ import time_machine
 from deployments.billing.cost.services import meter
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import BEGIN, MachineClocks, PartnerSite
+from tests.support.deployments import factories
+from tests.support.deployments.billing import BEGIN, MachineClocks, PartnerSite
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def machine(monkeypatch):
 @pytest.fixture
 def node(machine, monkeypatch) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node(cpu_centicores=800)
+    return factories.make_node(cpu_centicores=800)
 
 
 @pytest.fixture

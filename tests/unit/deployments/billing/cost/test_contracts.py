@@ -28,9 +28,9 @@ from deployments.billing.cost.services import contracts, statements
 from deployments.models import Contract
 from node.actors.registry import Call
 from node.models import Peer
+from tests.support.deployments.billing import BY_TIME, DAY, HOUR, PartnerSite
 from tests.support.examples import count_examples
-from tests.unit.deployments.billing.cost.books import BY_TIME, DAY, HOUR, PartnerSite
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 

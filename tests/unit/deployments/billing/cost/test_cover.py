@@ -9,8 +9,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.services.contracts import terminate_contract
 from deployments.models import Allocation, Bid, Contract
 from node.models import Node
-from tests.unit.deployments.billing.cost.books import PartnerSite
-from tests.unit.node.other_site import FakeSite
+from tests.support.deployments.billing import PartnerSite
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ONE_CORE = {"resource_configuration": {"cpu": {"cores": 1}}}

@@ -20,8 +20,8 @@ from deployments.remote.services.reports import respond_with_job_report
 from deployments.rules.failures import Cause
 from node.capability.rules.money import Rates
 from node.models import Node, Volume
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, end_guest_job, read_meter
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, HOUR, end_guest_job, read_meter
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -55,18 +55,18 @@ def test_later_rate_change_affects_neither_bids_nor_running_instances(node, lab,
     asks(node, "100 EUR per core")
     other.wish("hold", "late").send()
     other.wish("run", "late").send()
-    world.started(other.row("late"))
+    factories.started(other.row("late"))
     machine.passes(HOUR)
     assert read_meter() == (2 * HOUR, "1.2 EUR")
 
 
 def test_work_of_local_users_is_not_charged(node, machine):
     asks(node, "1 EUR")
-    own = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"web": world.make_allocation("service")})
+    own = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"web": factories.make_allocation("service")})
     )
     deployment_advance(own.pk)
-    assert world.started(Allocation.objects.get())
+    assert factories.started(Allocation.objects.get())
     assert not Charge.objects.exists()
 
 
@@ -82,7 +82,7 @@ def test_restart_after_a_crash_continues_the_same_charge(guest, machine):
     machine.passes(100)
     end_guest_job(guest, "web", ExecutionEnd(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
     machine.passes(2)
-    assert world.started(guest.row("web"))
+    assert factories.started(guest.row("web"))
     machine.passes(98)
     assert (Charge.objects.count(), read_meter()[0]) == (1, 200)
 
@@ -94,7 +94,7 @@ def test_a_stopped_instance_costs_nothing_until_it_starts_again(lab, machine):
     guest.stop("web")
     machine.passes(DAY)
     guest.start("web")
-    assert world.started(guest.row("web"))
+    assert factories.started(guest.row("web"))
     machine.passes(50)
     assert read_meter(key="web~1")[0] == 150
 
@@ -106,7 +106,7 @@ def test_a_machine_without_power_charges_until_its_last_sample(guest, machine):
     machine.reboots()
     machine.passes(30)
     end_guest_job(guest, "web", ExecutionEnd(Cause.ENGINE_RESTARTED, at=timezone.now()))
-    assert world.started(guest.row("web"))
+    assert factories.started(guest.row("web"))
     machine.passes(HOUR)
     assert read_meter() == (2 * HOUR, "1.2 EUR")
 
@@ -172,7 +172,7 @@ def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node
     guest.bid(2, "web", Outdated={"Instances": ["web~1"], "Back": False})
     guest.wish("hold", "web", number=2, current=False).send()
     guest.wish("run", "web", number=2, current=False, leased=False).send()
-    world.started(guest.row("web", 2))
+    factories.started(guest.row("web", 2))
     machine.passes(60)
     del guest.wishes["web", 1]
     guest.wish("run", "web", number=2, current=True).send()
@@ -209,7 +209,7 @@ def test_charge_has_a_person_name_only_if_the_requesting_site_sends_it(lab):
         guest = lab.guest("web")
         guest.hold("web", person="0123456789abcdef", **told)
         guest.wish("run", "web").send()
-        world.started(guest.row("web"))
+        factories.started(guest.row("web"))
     assert list(Charge.objects.order_by("pk").values_list("person", "person_name")) == [
         ("0123456789abcdef", ""),
         ("0123456789abcdef", "ada"),
@@ -223,8 +223,10 @@ def test_retained_volume_is_charged_the_bid_rate_per_started_gib(node, lab, mach
     guest.run("web")
     guest.stop("web")
     asks(node, "9 EUR per GiB-month")
-    Volume.objects.create(node=node, owner=guest.site, name="data.0123456789abcdef", used_bytes=world.GIB + 1)
-    for days, size in ((10, 5 * world.GIB), (10, 0), (10, 0)):
+    Volume.objects.create(
+        node=node, owner=guest.site, name="data.0123456789abcdef", used_bytes=factories.GIB + 1
+    )
+    for days, size in ((10, 5 * factories.GIB), (10, 0), (10, 0)):
         meter_volumes(timezone.now())
         meter_volumes(timezone.now())
         machine.passes(days * DAY)

@@ -17,8 +17,8 @@ from deployments.models import Bid, Charge, Job
 from deployments.rules.failures import Cause
 from node.capability.rules.money import Money
 from node.models import Node
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, end_guest_job, read_meter
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, HOUR, end_guest_job, read_meter
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 RENT = {
@@ -80,7 +80,7 @@ def test_each_payment_model_gives_the_documented_charge_and_bid_price(node, lab,
     machine.passes(HOUR)
     second.run("fit")
     first.start("web")
-    assert world.started(first.row("web"))
+    assert factories.started(first.row("web"))
     machine.passes(HOUR / 2)
     first.stop("web")
     second.stop("fit")

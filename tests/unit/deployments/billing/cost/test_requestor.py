@@ -26,9 +26,9 @@ from node.capability.rules.money import Money
 from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable
 from node.volume.person_keys import derive_person_key
-from tests.unit.deployments import updating, world
-from tests.unit.deployments.billing.cost.books import DAY, HOUR, PartnerSite, make_charged_span, read_meter
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories, updates
+from tests.support.deployments.billing import DAY, HOUR, PartnerSite, make_charged_span, read_meter
+from tests.support.deployments.fake_provider import (
     CHANGING,
     WHOLE,
     again,
@@ -40,7 +40,7 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -140,7 +140,9 @@ def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):
     there.terms = {"rates": {"amount": "0", "currency": "EUR", "volume": "0.03"}}
     said = "volumes on there cost 0.03 EUR per GiB-month, until they are deleted"
     planned = plan_placement(
-        owner=here.root, node=here.node, ensemble=world.make_ensemble({"one": world.make_allocation()})
+        owner=here.root,
+        node=here.node,
+        ensemble=factories.make_ensemble({"one": factories.make_allocation()}),
     )
     assert said in [one.message for one in planned.warnings]
     assert start_remote_deployment(here, there).events.filter(text=said).exists()
@@ -209,7 +211,7 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
     assert [refused(here, **root).code for root in cases.values()] == list(cases)
     assert refused(here, **under(Contract(did="did:key:z"))).code == "contract_foreign"
     assert not Deployment.objects.exists()
-    tree = world.make_ensemble({"one": world.make_allocation()}, **under(ended))
+    tree = factories.make_ensemble({"one": factories.make_allocation()}, **under(ended))
     assert (
         "ended on"
         in plan_placement(owner=here.root, node=here.node, ensemble=tree, own_site=True).trial.forbidden
@@ -287,8 +289,11 @@ def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine
     assert refused(here).detail == "the budget is used up: root has spent 10.00 EUR of 10.00 EUR this month"
     collect_bids(waiting)
     assert (again(waiting).status, "commit" in there.told) == (states.FAILED, False)
-    world.submit_ensemble(
-        here.node, here.root, world.make_ensemble({"one": world.make_allocation()}), machines=Machines.OWN
+    factories.submit_ensemble(
+        here.node,
+        here.root,
+        factories.make_ensemble({"one": factories.make_allocation()}),
+        machines=Machines.OWN,
     )
     machine.goes_to(2027, 4, 1)
     assert submit_deployment(here)
@@ -299,9 +304,9 @@ def test_exhausted_budget_lets_work_continue_and_change_but_not_grow(machine, he
     budgets.set_budget(here.root, Money.parse("0 EUR"))
 
     def change(cores):
-        one = world.make_allocation("service")
+        one = factories.make_allocation("service")
         one["resources"]["cpu"]["cores"] = cores
-        ensemble, text = world.parse_or_refuse(
+        ensemble, text = factories.parse_or_refuse(
             {"allocations": {"one": one}, "nodes": {"n": {"allocations": ["one"]}}}
         )
         return apply_version_change(
@@ -322,10 +327,10 @@ def test_exhausted_budget_still_allows_work_that_stays_on_this_site(machine, her
         OwnMachinesRule.objects.create(identity=here.root)
     members = {"rule": {}, "peer": {"peer": here.node.peer_id}, "restore": {"failure_recovery": "restore"}}
     nodes = {"n": {"allocations": ["one"], **members[held_by]}}
-    tree = world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")}, nodes=nodes)
     assert plan_placement(owner=here.root, node=here.node, ensemble=tree).placeable
-    row = world.submit_ensemble(here.node, here.root, tree)
-    updating.run_until_settled(row)
+    row = factories.submit_ensemble(here.node, here.root, tree)
+    updates.run_until_settled(row)
     assert row.status == states.RUNNING
 
 
@@ -333,8 +338,10 @@ def test_exhausted_budget_refuses_standbys_of_work_that_starts_on_this_site(mach
     budgets.set_budget(here.root, Money.parse("0 EUR"))
     nodes = {"n": {"allocations": ["one"], "peer": here.node.peer_id, "redundancy": 1}}
     with pytest.raises(Refusal, match="the budget is used up"):
-        world.submit_ensemble(
-            here.node, here.root, world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
+        factories.submit_ensemble(
+            here.node,
+            here.root,
+            factories.make_ensemble({"one": factories.make_allocation("service")}, nodes=nodes),
         )
 
 
@@ -344,10 +351,10 @@ def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
         TeamMembership.objects.create(team=team, identity=who, role=Role.objects.get(name="deployer"))
     budgets.set_budget(team, Money.parse("2 EUR"))
     assert {name for name, _ in spends(here.person, 2, team=team)} == {"root", "person"}
-    tree = world.make_ensemble({"one": world.make_allocation()})
+    tree = factories.make_ensemble({"one": factories.make_allocation()})
     with pytest.raises(Refusal, match="uni/optics has spent"):
-        world.submit_ensemble(here.node, here.root, tree, team=team)
-    assert world.submit_ensemble(here.node, here.root, tree)
+        factories.submit_ensemble(here.node, here.root, tree, team=team)
+    assert factories.submit_ensemble(here.node, here.root, tree)
 
 
 def test_exhausted_budget_stops_an_update_from_moving_work_to_another_site(machine, here, there):
@@ -355,20 +362,20 @@ def test_exhausted_budget_stops_an_update_from_moving_work_to_another_site(machi
 
     def version(peer):
         tree = {
-            "allocations": {"one": world.make_allocation("service")},
+            "allocations": {"one": factories.make_allocation("service")},
             "nodes": {"n": {"allocations": ["one"]}},
         }
         tree["nodes"]["n"]["peer"] = peer
         return tree
 
-    row = world.submit_ensemble(here.node, here.root, version(here.node.peer_id))
-    updating.run_until_settled(row)
+    row = factories.submit_ensemble(here.node, here.root, version(here.node.peer_id))
+    updates.run_until_settled(row)
     budgets.set_budget(here.root, Money.parse("0 EUR"))
-    updating.change_ensemble(row, version(there.peer_id))
+    updates.change_ensemble(row, version(there.peer_id))
     machine.passes(1)
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     collect_bids(row)
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     update = row.updates.get()
     assert (update.state, "commit" in there.told) == (
         "undone",

@@ -19,15 +19,15 @@ from deployments.billing.cost.selectors import sum_charges
 from deployments.billing.cost.services import meter, statements
 from deployments.models import Allocation, Charge, Statement
 from node.models import Peer
-from tests.support.examples import get_search_length, get_search_seed, is_full_run
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import DAY, PartnerSite
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.billing import DAY, PartnerSite
+from tests.support.deployments.fake_provider import (
     CHANGING,
     deliver_report,
     offer_capacity,
     start_remote_deployment,
 )
+from tests.support.examples import get_search_length, get_search_seed, is_full_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NAMES = ("one", "two")
@@ -99,7 +99,7 @@ class History:
 
 @pytest.mark.timeout(900)
 def test_no_second_is_charged_twice_or_lost(machine, here, there):
-    tree = {name: world.make_allocation("service") for name in NAMES}
+    tree = {name: factories.make_allocation("service") for name in NAMES}
     there.states = dict.fromkeys(NAMES, "running")
     twin = start_remote_deployment(here, there, allocations=tree, nodes={"n": {"allocations": list(NAMES)}})
     offer_capacity(here)

@@ -32,9 +32,9 @@ from dmsweb.cli.cost.statement import verify
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import record_peer_seen
-from tests.unit.deployments import world
-from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, PartnerSite, make_charged_span
-from tests.unit.node.other_site import FakeSite
+from tests.support.deployments import factories
+from tests.support.deployments.billing import BEGIN, DAY, HOUR, PartnerSite, make_charged_span
+from tests.support.node.fake_site import FakeSite
 
 pytestmark = pytest.mark.django_db
 MARCH = compute_month_span(to_epoch_second(BEGIN))
@@ -131,8 +131,8 @@ def test_requestor_signs_no_more_than_it_metered_itself(lab, machine):
 
 def test_a_requestor_waits_for_the_end_of_the_period_and_for_its_reports(node, lab, machine):
     assert refused(lab.sends, claimed(lab, web=1)).code == "statement_early"
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     )
     Part.objects.create(deployment=deployment, site=lab.did, epoch=1, heard_at=timezone.now())
     machine.goes_to(2027, 4, 1, 1)

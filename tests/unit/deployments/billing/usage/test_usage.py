@@ -15,7 +15,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
 from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from node.actors.invocation import invoke
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
@@ -26,10 +26,12 @@ GIB = 1 << 30
 
 def create_sampled_workload(site: BehaviorSite, who: Identity, minutes: int = 90) -> Allocation:
     """A workload that has used one core and 1 GiB of memory since BEGAN, with a sample each minute."""
-    made = world.submit_ensemble(site.node, who, world.make_ensemble({"one": world.make_allocation()})).pk
+    made = factories.submit_ensemble(
+        site.node, who, factories.make_ensemble({"one": factories.make_allocation()})
+    ).pk
     deployment_advance(made)
     row = Allocation.objects.get(deployment=made)
-    assert world.started(row)
+    assert factories.started(row)
     AllocationAttempt.objects.filter(allocation=row).update(started_at=BEGAN)
     AllocationSample.objects.bulk_create(
         AllocationSample(
@@ -73,7 +75,7 @@ def test_first_sample_after_an_hour_boundary_counts_from_the_instance_start(site
 
 def test_usage_of_a_deleted_deployment_is_kept(site: BehaviorSite) -> None:
     row = create_sampled_workload(site, site.alice)
-    assert world.report_ended(row, "completed")
+    assert factories.report_ended(row, "completed")
     deployment_advance(row.deployment_id)
     AllocationAttempt.objects.filter(allocation=row).update(ended_at=BEGAN + timedelta(minutes=90))
     now = BEGAN + timedelta(minutes=100)

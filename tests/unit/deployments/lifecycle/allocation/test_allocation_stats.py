@@ -23,7 +23,7 @@ from deployments.models import Allocation, AllocationSample
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 SECOND_NS = 1_000_000_000
@@ -41,18 +41,18 @@ class Site:
         return invoke(identity=who, path=path, payload=payload, source="rest", node=self.node).wire()
 
     def running(self, who: Identity, name: str = "first") -> Allocation:
-        tree = world.make_ensemble({"one": world.make_allocation("service")}, metadata={"name": name})
-        deployment = world.submit_ensemble(self.node, who, tree)
+        tree = factories.make_ensemble({"one": factories.make_allocation("service")}, metadata={"name": name})
+        deployment = factories.submit_ensemble(self.node, who, tree)
         deployment_advance(deployment.pk)
         allocation = deployment.allocations.get()
-        assert world.started(allocation)
+        assert factories.started(allocation)
         allocation.refresh_from_db()
         return allocation
 
 
 @pytest.fixture
 def site() -> Site:
-    node = world.make_node()
+    node = factories.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))

@@ -12,7 +12,7 @@ from deployments.lifecycle.allocation.services.health import load_health_check_s
 from deployments.models import Allocation
 from deployments.operations.cleanup.removal import build_tombstone
 from deployments.rules.ports import PortBinding
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.django_db
 MIGRATION = import_module("deployments.migrations.0052_columns_from_spec")
@@ -22,12 +22,12 @@ CHECK = {"type": "command", "exec": ["true"]}
 
 @pytest.fixture
 def row() -> Allocation:
-    node = world.make_node()
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("task", max_runtime="1h", executor="docker", execution=DOCKER)}
+    node = factories.make_node()
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("task", max_runtime="1h", executor="docker", execution=DOCKER)}
     )
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
 

@@ -20,9 +20,9 @@ from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from tests.support import reports
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.deployments.updates import make_service
 from tests.unit.deployments.engine.test_updating import UpdatingDeployment
-from tests.unit.deployments.updating import make_service
 
 CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
 
@@ -30,12 +30,14 @@ CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
 def cluster() -> Deployment:
     """Return a deployment whose `db` has started, and needs `setup` to get healthy."""
     tree = {
-        "db": world.make_allocation("service", healthcheck=CHECK),
-        "setup": world.make_allocation("service", wait_for={"db": "started"}),
-        "web": world.make_allocation("service", wait_for={"db": "healthy"}),
-        "proxy": world.make_allocation("service", wait_for={"web": "started"}),
+        "db": factories.make_allocation("service", healthcheck=CHECK),
+        "setup": factories.make_allocation("service", wait_for={"db": "started"}),
+        "web": factories.make_allocation("service", wait_for={"db": "healthy"}),
+        "proxy": factories.make_allocation("service", wait_for={"web": "started"}),
     }
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), world.make_ensemble(tree))
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), factories.make_ensemble(tree)
+    )
     assert started(deployment) == {"db"}
     return deployment
 
@@ -44,7 +46,7 @@ def started(deployment: Deployment) -> set[str]:
     """Take one step, start all that is asked for, and return its names."""
     deployment_advance(deployment.pk)
     rows = deployment.allocations.filter(status="pending").exclude(execution_id="")
-    return {row.name for row in rows if world.started(row)}
+    return {row.name for row in rows if factories.started(row)}
 
 
 def running() -> Deployment:
@@ -71,11 +73,11 @@ def test_each_allocation_starts_when_its_own_condition_holds() -> None:
 def test_dependency_conditions_still_apply_after_an_engine_restart() -> None:
     deployment = running()
     for row in deployment.allocations.all():
-        world.report_ended(row, "engine_restarted", 255)
+        factories.report_ended(row, "engine_restarted", 255)
     assert due(deployment) == {"db"}
-    world.started(deployment.allocations.get(name="db"))
+    factories.started(deployment.allocations.get(name="db"))
     assert due(deployment) == {"setup"}
-    world.started(deployment.allocations.get(name="setup"))
+    factories.started(deployment.allocations.get(name="setup"))
     Allocation.objects.filter(name="db").update(health="healthy")
     assert due(deployment) == {"web"}
 
@@ -89,7 +91,7 @@ def test_allocation_stops_after_its_dependents() -> None:
     while rows := [row for row in deployment.allocations.all() if reports.get_due_instance(row.pk)]:
         turns.append({row.name for row in rows})
         for row in rows:
-            world.report_ended(row, "stopped")
+            factories.report_ended(row, "stopped")
     assert turns == [{"setup", "proxy"}, {"web"}, {"db"}]
 
 
@@ -110,7 +112,7 @@ def test_update_starts_the_dependencies_of_a_successor_that_is_not_yet_healthy()
 @pytest.mark.django_db
 def test_one_off_command_requires_only_the_conditions_of_its_service() -> None:
     deployment = cluster()
-    ensemble, rows = world.parse_or_refuse(deployment.ensemble)[0], list(deployment.allocations.all())
+    ensemble, rows = factories.parse_or_refuse(deployment.ensemble)[0], list(deployment.allocations.all())
     _require_dependencies_ready(
         "setup", collect_dependency_conditions(ensemble, ensemble.allocations["setup"]), rows
     )
@@ -131,8 +133,8 @@ def test_one_off_command_requires_only_the_conditions_of_its_service() -> None:
     ],
 )
 def test_invalid_condition_is_reported_with_its_path(given: object, path: str, said: str) -> None:
-    tree = world.make_ensemble(
-        {"db": world.make_allocation("service"), "web": world.make_allocation(wait_for=given)}
+    tree = factories.make_ensemble(
+        {"db": factories.make_allocation("service"), "web": factories.make_allocation(wait_for=given)}
     )
     (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, said in error.message) == (f"allocations.web.{path}", True), error
@@ -172,9 +174,9 @@ def test_earlier_release_is_asked_to_bid_unless_it_would_wait_longer(
 
 def test_changing_only_a_wait_condition_replaces_no_instance() -> None:
     def hash_with(**more: Any) -> str:
-        tree = world.make_ensemble(
-            {"db": world.make_allocation("service"), "web": world.make_allocation("service", **more)}
+        tree = factories.make_ensemble(
+            {"db": factories.make_allocation("service"), "web": factories.make_allocation("service", **more)}
         )
-        return build_desired_allocations(world.parse_or_refuse(tree)[0])["web"].hash
+        return build_desired_allocations(factories.parse_or_refuse(tree)[0])["web"].hash
 
     assert hash_with(depends_on=["db"]) == hash_with(wait_for={"db": "started"})

@@ -22,8 +22,8 @@ from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules import preferences
 from node.models import Allowance, Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import played_site, updating, world
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments import factories, fake_provider, updates
+from tests.support.node.messaging import LocalSite
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -36,8 +36,8 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def tree(**options: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "x:1"} | options
-    return world.make_ensemble(
-        {"web": world.make_allocation("service", executor="docker", execution=execution)}
+    return factories.make_ensemble(
+        {"web": factories.make_allocation("service", executor="docker", execution=execution)}
     )
 
 
@@ -48,7 +48,7 @@ def tightened(node: Node) -> Node:
 
 
 def placed(node: Node, owner: Identity) -> Deployment:
-    deployment = world.submit_ensemble(node, owner, tree())
+    deployment = factories.submit_ensemble(node, owner, tree())
     deployment_advance(deployment.pk)
     return Deployment.objects.get(pk=deployment.pk)
 
@@ -69,28 +69,28 @@ def told(node: Node, owner: Identity, deployment: Deployment) -> list[list[str]]
 
 
 def test_local_users_get_default_rights_without_a_warning() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     deployment = placed(node, owner)
     assert starts_with_default(deployment)
     assert told(node, owner, deployment) == [[], [], []]
 
 
 def test_node_with_tight_rights_names_the_allowance_before_and_after_placement() -> None:
-    node, owner = tightened(world.make_node()), world.make_owner()
+    node, owner = tightened(factories.make_node()), factories.make_owner()
     deployment = placed(node, owner)
     assert not starts_with_default(deployment)
     assert told(node, owner, deployment) == [["./dms machines allow default_rights --for alice"]] * 3
 
 
 def test_a_changed_preference_leaves_placed_instances_alone() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     deployment = placed(node, owner)
     tightened(node)
     assert starts_with_default(deployment)
 
 
 def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
-    node, owner = tightened(world.make_node()), world.make_owner()
+    node, owner = tightened(factories.make_node()), factories.make_owner()
     given = Allowance.objects.create(node=node, allowance="default_rights", person=owner)
     deployment = placed(node, owner)
     assert starts_with_default(deployment)
@@ -100,25 +100,25 @@ def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
 
 
 def test_deployment_from_an_earlier_release_keeps_tight_rights_until_its_next_version() -> None:
-    node = world.make_node()
-    deployment = placed(node, world.make_owner())
-    updating.run_until_settled(deployment)
+    node = factories.make_node()
+    deployment = placed(node, factories.make_owner())
+    updates.run_until_settled(deployment)
     Allocation.objects.update(rights=ContainerRights.EARLIER)
     assert not starts_with_default(deployment)
     deployment.refresh_from_db()
     deployment.attempt += 1  # a round that replaces a lost instance
     assert assign_container_rights(deployment, [node]) == {node: ContainerRights.EARLIER}
     deployment.refresh_from_db()
-    updating.change_ensemble(deployment, tree(image="x:2"))
-    updating.run_until_settled(deployment)
+    updates.change_ensemble(deployment, tree(image="x:2"))
+    updates.run_until_settled(deployment)
     assert starts_with_default(deployment)
 
 
 def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None:
-    node, site = world.make_node(), world.make_owner("other")
+    node, site = factories.make_node(), factories.make_owner("other")
     site.kind = Identity.Kind.NODE
     site.save()
-    requested = RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree())[0])
+    requested = RequestedEnsemble.from_ensemble(factories.parse_or_refuse(tree())[0])
     respond_to_bid_request(site, requested.document("ab" * 32, 1), timezone.now())
     Allowance.objects.create(node=node, allowance="default_rights")
     respond_to_bid_request(site, requested.document("ab" * 32, 2), timezone.now())
@@ -129,13 +129,13 @@ def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("promised", [False, True])
 def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
-    here: LocalSite, there: played_site.FakeProvider, promised: bool
+    here: LocalSite, there: fake_provider.FakeProvider, promised: bool
 ) -> None:
     there.default_rights = promised
     assert MAY_BE_TIGHT in list_submission_warnings(here.root, parse_submitted_file(tree()))
     planned = plan_placement(owner=here.root, node=here.node, ensemble=tree()).warnings
     deployment = placed(here.node, here.root)
-    played_site.collect_bids(deployment)
+    fake_provider.collect_bids(deployment)
     deployment.refresh_from_db()
     assert deployment.allocations.get().node.site
     assert list_placement_warnings(deployment) == planned

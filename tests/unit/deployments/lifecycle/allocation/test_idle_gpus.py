@@ -18,7 +18,7 @@ from deployments.lifecycle.allocation.rules.idle import (
 from deployments.lifecycle.allocation.services.idle import check_idle_gpus
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 NOW = timezone.now()
 MINUTE = timedelta(minutes=1)
@@ -79,12 +79,12 @@ def replace_gpu_samples(row: Allocation, now: datetime, load: float) -> None:
 
 @pytest.mark.django_db
 def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None:
-    node = world.make_node()
-    tree = world.make_ensemble({"a": world.make_allocation("service")})
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    node = factories.make_node()
+    tree = factories.make_ensemble({"a": factories.make_allocation("service")})
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    assert world.started(row)
+    assert factories.started(row)
     row.refresh_from_db()
     now = timezone.now()
     Allocation.objects.filter(pk=row.pk).update(started_at=now - 90 * MINUTE)
@@ -122,7 +122,7 @@ def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None
     # The site of another machine applies its owner's rule, and this one only writes the notice.
     Node.objects.filter(pk=node.pk).update(site="did:key:zother")
     DeploymentEvent.objects.filter(kind="notice").delete()
-    host = world.make_node()
+    host = factories.make_node()
     assert check_idle_gpus(host, end) == check_idle_gpus(host, end, remote=True) == []
     (only,) = notices()
     assert "./dms stop" in only

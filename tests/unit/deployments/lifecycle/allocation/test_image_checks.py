@@ -18,8 +18,8 @@ from deployments.lifecycle.allocation.services.health import (
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.model import HealthcheckSpec
+from tests.support.deployments import factories
 from tests.support.reports import report_started
-from tests.unit.deployments import world
 
 CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "keep"}
 
@@ -43,7 +43,9 @@ def test_own_health_check_takes_precedence_over_that_of_the_image(
 
 
 def begun(**tree: Any) -> Deployment:
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), world.make_ensemble(tree))
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), factories.make_ensemble(tree)
+    )
     deployment_advance(deployment.pk)
     return deployment
 
@@ -66,7 +68,7 @@ def tell(deployment: Deployment, name: str, state: str) -> str:
 @pytest.mark.django_db
 def test_dependents_and_running_status_wait_for_the_image_health_check() -> None:
     deployment = begun(
-        db=world.make_allocation("service"), web=world.make_allocation("service", depends_on=["db"])
+        db=factories.make_allocation("service"), web=factories.make_allocation("service", depends_on=["db"])
     )
     start(deployment, "db", CHECK)
     row = deployment.allocations.get(name="db")
@@ -86,9 +88,9 @@ def test_dependents_and_running_status_wait_for_the_image_health_check() -> None
 @pytest.mark.django_db
 def test_image_check_without_dependents_delays_nothing() -> None:
     deployment = begun(
-        db=world.make_allocation("service"),
-        slow=world.make_allocation("service"),
-        web=world.make_allocation("service", depends_on=["db"]),
+        db=factories.make_allocation("service"),
+        slow=factories.make_allocation("service"),
+        web=factories.make_allocation("service", depends_on=["db"]),
     )
     start(deployment, "db")
     start(deployment, "slow", CHECK)
@@ -103,7 +105,7 @@ def test_image_check_without_dependents_delays_nothing() -> None:
 
 @pytest.mark.django_db
 def test_deadline_does_not_fail_a_deployment_that_waits_for_an_image_check() -> None:
-    deployment = begun(slow=world.make_allocation("service"))
+    deployment = begun(slow=factories.make_allocation("service"))
     start(deployment, "slow", CHECK)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Deployment.objects.update(deadline_at=timezone.now() - timedelta(seconds=1))
@@ -112,6 +114,6 @@ def test_deadline_does_not_fail_a_deployment_that_waits_for_an_image_check() -> 
 
 @pytest.mark.django_db
 def test_task_ignores_the_health_check_of_its_image() -> None:
-    deployment = begun(job=world.make_allocation("task"))
+    deployment = begun(job=factories.make_allocation("task"))
     start(deployment, "job", CHECK)
     assert deployment.allocations.get().health == ""

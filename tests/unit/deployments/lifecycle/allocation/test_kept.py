@@ -26,8 +26,8 @@ from node.machine.services.ledger import ledger
 from node.models import Image, KeptContainer, Node, Peer
 from node.outside import OUTSIDE
 from node.peers.exclusions import record_agreement_end
-from tests.unit.deployments import world
-from tests.unit.node.machines import FixedProbe, make_usage
+from tests.support.deployments import factories
+from tests.support.node.hardware import FixedProbe, make_usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIB = 1 << 30
@@ -36,26 +36,26 @@ SITE = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node(disk_bytes=5 * GIB)
+    return factories.make_node(disk_bytes=5 * GIB)
 
 
 @pytest.fixture
 def owner() -> Identity:
-    return world.make_owner()
+    return factories.make_owner()
 
 
 def tree(*names: str, size: str = "4GiB") -> dict[str, Any]:
     execution = {"type": "docker", "image": "db:1", "keep_container": True}
-    one = world.make_allocation("service", executor="docker", execution=execution)
+    one = factories.make_allocation("service", executor="docker", execution=execution)
     one["resources"]["disk"] = {"size": size}
-    return world.make_ensemble(dict.fromkeys(names, one))
+    return factories.make_ensemble(dict.fromkeys(names, one))
 
 
 def running(node: Node, owner: Identity, ensemble: dict[str, Any]) -> Deployment:
-    deployment = world.submit_ensemble(node, owner, ensemble)
+    deployment = factories.submit_ensemble(node, owner, ensemble)
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        world.started(row)
+        factories.started(row)
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment
 
@@ -70,7 +70,7 @@ def leaves(row: Allocation, size_bytes: int) -> None:
         allocation_id=row.pk,
         size_bytes=size_bytes,
     )
-    world.report_ended(row, "stopped")
+    factories.report_ended(row, "stopped")
 
 
 def stop(deployment: Deployment) -> None:
@@ -101,8 +101,8 @@ def test_kept_files_are_not_free_for_others_until_their_deployment_is_deleted(
 def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, stopped: Deployment) -> None:
     set_quota(None, {"disk_bytes": 4 * GIB})
     with pytest.raises(Refusal, match=r"3 GiB used \(3 GiB of it in kept containers\)"):
-        world.submit_ensemble(node, owner, tree("other", size="2GiB"))
-    assert world.submit_ensemble(node, world.make_owner("bob"), tree("other", size="2GiB"))
+        factories.submit_ensemble(node, owner, tree("other", size="2GiB"))
+    assert factories.submit_ensemble(node, factories.make_owner("bob"), tree("other", size="2GiB"))
 
 
 def test_restart_is_not_refused_for_its_own_kept_files_and_counts_them_once(
@@ -184,7 +184,7 @@ def test_provider_keeps_no_container_after_the_agreement_ends(stopped: Deploymen
 def test_restart_gets_its_previous_gpu_if_free_and_otherwise_another(owner: Identity, monkeypatch) -> None:
     cards = [Gpu(index, "NVIDIA", "A10", f"GPU-{index}", vram_bytes=GIB).document() for index in (0, 1)]
     monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(make_usage(gpus=tuple(map(GpuUse.parse, cards)))))
-    node, ensemble = world.make_node(gpus=cards), tree("db")
+    node, ensemble = factories.make_node(gpus=cards), tree("db")
     ensemble["allocations"]["db"]["resources"]["gpus"] = [{"vendor": "NVIDIA"}]
 
     def gpu_after_start(deployment: Deployment) -> str:

@@ -25,7 +25,7 @@ from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import AllocationSpec, UpdateSpec
 from deployments.spec.ensemble.workload.model import Workload
 from node import wake
-from tests.unit.deployments import updating, world
+from tests.support.deployments import factories, updates
 
 PLAIN, BALANCED = InstanceNames("web", ("web",)), InstanceNames("", (), balanced=True, of_balancer=("web",))
 
@@ -151,17 +151,19 @@ def test_node_is_woken_when_a_successor_becomes_healthy_or_unhealthy(
     monkeypatch, django_capture_on_commit_callbacks
 ):
     check = {"type": "tcp", "port": 80}
-    node = world.make_node()
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), updating.make_service_ensemble(web=updating.make_service(healthcheck=check))
+    node = factories.make_node()
+    deployment = factories.submit_ensemble(
+        node,
+        factories.make_owner(),
+        updates.make_service_ensemble(web=updates.make_service(healthcheck=check)),
     )
-    updating.run_until_settled(deployment)
+    updates.run_until_settled(deployment)
     deployment.instances.update(health="healthy")
     deployment_advance(deployment.pk)
-    updating.change_ensemble(
-        deployment, updating.make_service_ensemble(web=updating.make_service(2, healthcheck=check))
+    updates.change_ensemble(
+        deployment, updates.make_service_ensemble(web=updates.make_service(2, healthcheck=check))
     )
-    updating.run_until_settled(deployment)
+    updates.run_until_settled(deployment)
     successor = deployment.instances.filter(current=False)
     successor.update(up_at=None)
     (checked,) = (

@@ -22,9 +22,9 @@ from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
 from node.models import Reservation
+from tests.support.deployments import factories
 from tests.support.reports import get_due_instance
 from tests.support.runner import InlineRunner
-from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
 
@@ -137,17 +137,17 @@ def test_restarts_never_exceed_the_limit_within_the_time_window(ages: list[float
 
 
 def deploy(policy: str, **root: Any) -> Deployment:
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {
-            "db": world.make_allocation("service", failure_recovery=policy),
-            "web": world.make_allocation("service", failure_recovery=policy, depends_on=["db"]),
+            "db": factories.make_allocation("service", failure_recovery=policy),
+            "web": factories.make_allocation("service", failure_recovery=policy, depends_on=["db"]),
         },
         **root,
     )
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), tree)
     for name in ("db", "web"):
         deployment_advance(deployment.pk)
-        world.started(deployment.allocations.get(name=name))
+        factories.started(deployment.allocations.get(name=name))
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment
 
@@ -164,7 +164,7 @@ def claimed(row: Allocation) -> bool:
 def test_a_restart_keeps_its_reservation_and_counts_its_attempts() -> None:
     deployment = deploy("one_for_one")
     web = deployment.allocations.get(name="web")
-    world.report_ended(web, "oom_killed", 137)
+    factories.report_ended(web, "oom_killed", 137)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     web.refresh_from_db()
     assert (web.status, web.attempt, web.reason) == ("pending", 2, "oom_killed")
@@ -174,7 +174,7 @@ def test_a_restart_keeps_its_reservation_and_counts_its_attempts() -> None:
     assert get_due_instance(web.pk, web.restart_at - timedelta(milliseconds=1)) is None
     pauses_over()
     assert claimed(web)
-    assert world.started(web)
+    assert factories.started(web)
     told = list(web.attempts.values_list("number", "cause", "exit_code", "why"))
     assert told == [(1, "oom_killed", 137, ""), (2, "", None, "killed for memory: as reported")]
     with pytest.raises(IntegrityError), transaction.atomic():
@@ -185,7 +185,7 @@ def test_a_restart_keeps_its_reservation_and_counts_its_attempts() -> None:
 def test_allocation_ended_by_the_engine_restarts_despite_stay_down() -> None:
     deployment = deploy("stay_down")
     web = deployment.allocations.get(name="web")
-    world.report_ended(web, "engine_restarted", 137)
+    factories.report_ended(web, "engine_restarted", 137)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert claimed(web)
     web.refresh_from_db()
@@ -194,29 +194,29 @@ def test_allocation_ended_by_the_engine_restarts_despite_stay_down() -> None:
     db = deployment.allocations.get(name="db")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     db.refresh_from_db()
-    world.report_ended(db, "engine_restarted", 137)
+    factories.report_ended(db, "engine_restarted", 137)
     db.refresh_from_db()
     assert (db.status, db.reason) == ("terminated", "stopped")
 
 
 @pytest.mark.django_db
 def test_task_that_completes_while_its_group_stops_is_not_run_again() -> None:
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {
-            "job": world.make_allocation("task", failure_recovery="one_for_all"),
-            "web": world.make_allocation("service", failure_recovery="one_for_all"),
+            "job": factories.make_allocation("task", failure_recovery="one_for_all"),
+            "web": factories.make_allocation("service", failure_recovery="one_for_all"),
         }
     )
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     job, web = deployment.allocations.get(name="job"), deployment.allocations.get(name="web")
-    world.started(job)
-    world.started(web)
+    factories.started(job)
+    factories.started(web)
     deployment_advance(deployment.pk)
-    world.report_ended(web, "killed", 137)
+    factories.report_ended(web, "killed", 137)
     job.refresh_from_db()
     assert job.stopping
-    world.report_ended(job, "completed", 0)
+    factories.report_ended(job, "completed", 0)
     job.refresh_from_db()
     assert (job.status, job.attempt) == ("completed", 1)
 
@@ -224,17 +224,17 @@ def test_task_that_completes_while_its_group_stops_is_not_run_again() -> None:
 @pytest.mark.django_db
 @pytest.mark.parametrize("stored_keys", [("worker", "cache", "db"), ("db", "cache", "worker")])
 def test_rest_for_one_does_not_depend_on_the_order_of_stored_keys(stored_keys: tuple[str, ...]) -> None:
-    tree = world.make_ensemble(
-        {name: world.make_allocation("service") for name in stored_keys},
+    tree = factories.make_ensemble(
+        {name: factories.make_allocation("service") for name in stored_keys},
         nodes={"here": {"allocations": ["worker", "cache", "db"]}},
         supervisor={"strategy": "RestForOne", "allocations": sorted(stored_keys)},
     )
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     for allocation in deployment.allocations.all():
-        world.started(allocation)
+        factories.started(allocation)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    world.report_ended(deployment.allocations.get(name="cache"), "killed", 137)
+    factories.report_ended(deployment.allocations.get(name="cache"), "killed", 137)
     assert {allocation.name for allocation in deployment.allocations.all() if allocation.stopping} == {"db"}
 
 
@@ -242,38 +242,38 @@ def test_rest_for_one_does_not_depend_on_the_order_of_stored_keys(stored_keys: t
 def test_group_stops_in_reverse_order_and_starts_in_order() -> None:
     deployment = deploy("one_for_all")
     db, web = deployment.allocations.get(name="db"), deployment.allocations.get(name="web")
-    world.report_ended(db, "killed", 137)
+    factories.report_ended(db, "killed", 137)
     pauses_over()
     web.refresh_from_db()
     assert web.stopping
     assert not claimed(db)
     assert claimed(web)
-    world.report_ended(web, "stopped", None)
+    factories.report_ended(web, "stopped", None)
     web.refresh_from_db()
     assert (web.status, web.stopping, web.attempt) == ("pending", False, 2)
     pauses_over()
     assert not claimed(web)
     assert claimed(db)
-    world.started(db)
+    factories.started(db)
     assert claimed(web)
 
 
 def group_of_two() -> tuple[QuerySet[Allocation], QuerySet[Allocation]]:
     """Return a running pair that is restarted together: `db` with a health check, and `web` that waits for it."""
     check = {"type": "command", "exec": ["true"]}
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {
-            "db": world.make_allocation("service", failure_recovery="one_for_all", healthcheck=check),
-            "web": world.make_allocation("service", failure_recovery="one_for_all", depends_on=["db"]),
+            "db": factories.make_allocation("service", failure_recovery="one_for_all", healthcheck=check),
+            "web": factories.make_allocation("service", failure_recovery="one_for_all", depends_on=["db"]),
         }
     )
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), tree)
+    deployment = factories.submit_ensemble(factories.make_node(), factories.make_owner(), tree)
     db, web = (deployment.allocations.filter(name=name) for name in ("db", "web"))
     deployment_advance(deployment.pk)
-    world.started(db.get())
+    factories.started(db.get())
     db.update(health="healthy")
     deployment_advance(deployment.pk)
-    world.started(web.get())
+    factories.started(web.get())
     assert deployment_advance(deployment.pk) == states.RUNNING
     return db, web
 
@@ -281,10 +281,10 @@ def group_of_two() -> tuple[QuerySet[Allocation], QuerySet[Allocation]]:
 @pytest.mark.django_db
 def test_restarting_group_waits_until_the_previous_level_is_healthy() -> None:
     db, web = group_of_two()
-    world.report_ended(web.get(), "killed", 137)
-    world.report_ended(db.get(), "stopped", None)
+    factories.report_ended(web.get(), "killed", 137)
+    factories.report_ended(db.get(), "stopped", None)
     pauses_over()
-    world.started(db.get())
+    factories.started(db.get())
     assert db.get().health == "starting"
     assert not claimed(web.get())
     db.update(health="healthy")
@@ -296,19 +296,19 @@ def test_exceeding_the_restart_limit_redeploys_all_unfinished_allocations() -> N
     deployment = deploy("one_for_one", escalation_strategy="redeploy")
     web, db = deployment.allocations.get(name="web"), deployment.allocations.get(name="db")
     for _ in range(NUMBERS.allocation_restarts_max):
-        world.report_ended(web, "exit_code", 1)
+        factories.report_ended(web, "exit_code", 1)
         pauses_over()
-        assert world.started(web)
+        assert factories.started(web)
     db.refresh_from_db()
     assert not db.stopping
-    world.report_ended(web, "exit_code", 1)
+    factories.report_ended(web, "exit_code", 1)
     db.refresh_from_db()
     assert (db.stopping, db.restart_why) == (True, "with here.web: exit code")
-    world.report_ended(db, "stopped", None)
+    factories.report_ended(db, "stopped", None)
     pauses_over()
     for row in (db, web):
         assert claimed(row)
-        assert world.started(row)
+        assert factories.started(row)
     # What has just ended so often has to stay up first.
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert deployment.allocations.get(name="db").attempt == 2
@@ -324,7 +324,7 @@ def test_restart_is_scheduled_for_the_end_of_its_backoff(monkeypatch: pytest.Mon
     deployment = deploy("one_for_one")
     web = deployment.allocations.get(name="web")
     monkeypatch.setattr("node.wake.current_app.send_task", send)
-    world.report_ended(web, "exit_code", 1)
+    factories.report_ended(web, "exit_code", 1)
     sent.clear()
     InlineRunner(web.node_id, lambda assignment: assignment.key == web.pk).sync()
     ((task, after_s),) = sent
@@ -340,15 +340,15 @@ def test_group_restart_continues_without_waiting_for_the_sweep(monkeypatch: pyte
         "node.wake.current_app.send_task",
         lambda task, args, **_: sent.append((task.rpartition(".")[2], args[0])),
     )
-    world.report_ended(db.get(), "killed", 137)
+    factories.report_ended(db.get(), "killed", 137)
     woken = ("sync", web.get().deployment_id)
     assert woken in sent and claimed(web.get())
     sent.clear()
-    world.report_ended(web.get(), "stopped", None)
+    factories.report_ended(web.get(), "stopped", None)
     assert woken in sent
     pauses_over()
     sent.clear()
-    world.started(db.get())
+    factories.started(db.get())
     assert not claimed(web.get())
     checked = next(
         row for row in list_monitored_attempts(web.get().node_id) if row.allocation_id == db.get().pk
@@ -364,12 +364,12 @@ def test_restart_limit_tears_down_and_shutdown_during_backoff_completes() -> Non
     deployment = deploy("one_for_one", escalation_strategy="teardown")
     web, db = deployment.allocations.get(name="web"), deployment.allocations.get(name="db")
     for _ in range(NUMBERS.allocation_restarts_max):
-        world.report_ended(web, "exit_code", 1)
+        factories.report_ended(web, "exit_code", 1)
         pauses_over()
-        assert world.started(web)
-    world.report_ended(web, "exit_code", 1)
+        assert factories.started(web)
+    factories.report_ended(web, "exit_code", 1)
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
-    world.report_ended(db, "stopped", None)
+    factories.report_ended(db, "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "web failed too often, most recently: exit code" in deployment.reason
@@ -377,11 +377,11 @@ def test_restart_limit_tears_down_and_shutdown_during_backoff_completes() -> Non
 
     other = deploy("one_for_one")
     web, db = other.allocations.get(name="web"), other.allocations.get(name="db")
-    world.report_ended(web, "exit_code", 1)
+    factories.report_ended(web, "exit_code", 1)
     Deployment.objects.filter(pk=other.pk).update(desired="stop")
     deployment_advance(other.pk)
     for row in (web, db):
         assert claimed(row)
-        world.report_ended(row, "stopped", None)
+        factories.report_ended(row, "stopped", None)
     assert deployment_advance(other.pk) == states.COMPLETED
     assert not Reservation.objects.exists()

@@ -16,18 +16,20 @@ from deployments.lifecycle.allocation.services.uptime import mark_allocations_up
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from tests.support.deployments import factories
 from tests.support.reports import get_due_instance
-from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def begun(**tree: Any) -> Deployment:
     """Return a deployment whose allocations have all been started for the first time."""
-    deployment = world.submit_ensemble(world.make_node(), world.make_owner(), world.make_ensemble(tree))
+    deployment = factories.submit_ensemble(
+        factories.make_node(), factories.make_owner(), factories.make_ensemble(tree)
+    )
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        assert world.started(row)
+        assert factories.started(row)
     deployment_advance(deployment.pk)
     return again(deployment)
 
@@ -41,7 +43,7 @@ def restart(deployment: Deployment, name: str = "web") -> Allocation:
     rows = deployment.allocations.filter(name=name)
     rows.update(restart_at=timezone.now())
     row = get_due_instance(rows.get().pk)
-    assert row is not None and world.started(row)
+    assert row is not None and factories.started(row)
     deployment_advance(deployment.pk)
     return rows.get()
 
@@ -56,14 +58,14 @@ def pass_by(deployment: Deployment, seconds: float) -> bool:
 
 
 def service(**changes: Any) -> dict[str, Any]:
-    return world.make_allocation("service", failure_recovery="one_for_one", **changes)
+    return factories.make_allocation("service", failure_recovery="one_for_one", **changes)
 
 
 def test_service_that_exits_before_it_is_up_returns_deployment_to_provisioning() -> None:
     deployment = begun(web=service())
     assert deployment.status == states.RUNNING  # nobody waits for a well-behaved one
     for turn in (1, 2, 3):
-        assert world.report_ended(deployment.allocations.get(), "exit_code", 3)
+        assert factories.report_ended(deployment.allocations.get(), "exit_code", 3)
         deployment_advance(deployment.pk)
         found = again(deployment)
         assert found.status == states.PROVISIONING
@@ -82,7 +84,7 @@ def test_service_that_exits_before_it_is_up_returns_deployment_to_provisioning()
 def test_service_that_exits_after_hours_restarts_and_deployment_stays_running() -> None:
     deployment = begun(web=service())
     assert pass_by(deployment, 3600)
-    assert world.report_ended(deployment.allocations.get(), "exit_code", 3)
+    assert factories.report_ended(deployment.allocations.get(), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert deployment.allocations.get().early_ends == 0
 
@@ -91,7 +93,7 @@ def test_service_with_a_health_check_is_up_once_it_is_healthy() -> None:
     check = {"type": "command", "exec": ["true"]}
     deployment = begun(web=service(healthcheck=check))
     assert deployment.status == states.PROVISIONING
-    assert world.report_ended(deployment.allocations.get(), "exit_code", 3)
+    assert factories.report_ended(deployment.allocations.get(), "exit_code", 3)
     restart(deployment)
     (checked,) = list_monitored_attempts(deployment.allocations.get().node_id)
     record_health_result(checked, state="healthy", failures=0, detail="well")
@@ -104,15 +106,15 @@ def test_service_with_a_health_check_is_up_once_it_is_healthy() -> None:
 
 def test_deadline_does_not_fail_a_service_with_unlimited_restarts() -> None:
     deployment = begun(web=service(), other=service())
-    assert world.report_ended(deployment.allocations.get(name="web"), "exit_code", 3)
+    assert factories.report_ended(deployment.allocations.get(name="web"), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Deployment.objects.update(deadline_at=timezone.now() - timedelta(seconds=1))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
 
 
 def test_failed_stay_down_service_is_reported_while_the_others_run() -> None:
-    deployment = begun(web=world.make_allocation("service"), other=service())
-    assert world.report_ended(deployment.allocations.get(name="web"), "exit_code", 3)
+    deployment = begun(web=factories.make_allocation("service"), other=service())
+    assert factories.report_ended(deployment.allocations.get(name="web"), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert again(deployment).reason == "here.web failed with exit code: as reported"
 
@@ -120,7 +122,7 @@ def test_failed_stay_down_service_is_reported_while_the_others_run() -> None:
 def test_manual_restart_does_not_count_as_an_early_exit() -> None:
     deployment = begun(web=service())
     Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_reason="asked for by alice")
-    assert world.report_ended(deployment.allocations.get(), "stopped")
+    assert factories.report_ended(deployment.allocations.get(), "stopped")
     assert deployment_advance(deployment.pk) == states.RUNNING
     restart(deployment)
     assert deployment.allocations.get().early_ends == 0
@@ -128,11 +130,11 @@ def test_manual_restart_does_not_count_as_an_early_exit() -> None:
 
 def test_service_stopped_during_backoff_is_not_shown_as_restarting() -> None:
     deployment = begun(web=service())
-    assert world.report_ended(deployment.allocations.get(), "exit_code", 3)
+    assert factories.report_ended(deployment.allocations.get(), "exit_code", 3)
     assert deployment.allocations.get().restart_why
     request_deployment_stop(deployment, "shut down")
     deployment_advance(deployment.pk)
-    assert world.report_ended(deployment.allocations.get(), "stopped")
+    assert factories.report_ended(deployment.allocations.get(), "stopped")
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     assert (again(deployment).status, row.status) == (states.COMPLETED, Allocation.Status.TERMINATED)

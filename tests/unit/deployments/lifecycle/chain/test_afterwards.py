@@ -12,8 +12,8 @@ from django.conf import settings
 from deployments.models import Deployment
 from deployments.operations.chain_release import advance_waiting_work
 from deployments.placement.quota.services import set_quota
-from tests.support.packed import store_bundle
-from tests.unit.deployments import world
+from tests.support.bundles import store_bundle
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, scene
 from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, make_nightly_ensemble
 from workers.storage.files.store import BundleStore
@@ -21,12 +21,12 @@ from workers.storage.files.store import BundleStore
 pytestmark = pytest.mark.slow
 
 __all__ = ["_travelling", "clock", "scene"]
-PREPARE = world.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
+PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}
 
 
 def make_web_ensemble(image="web:1", **params):
-    return world.make_ensemble({"web": make_service(image, **params)})
+    return factories.make_ensemble({"web": make_service(image, **params)})
 
 
 def get_bundle_store(scene):
@@ -106,7 +106,7 @@ def test_quota_counts_minimum_replicas_of_a_job_that_waited(scene):
 
 
 def test_a_move_keeps_the_results(waited):
-    there = world.make_node()
+    there = factories.make_node()
     waited.ask("move", ID=waited.key, To=there.name)
     waited.work()
     assert (running(waited).node, has_results(waited)) == (there, True)

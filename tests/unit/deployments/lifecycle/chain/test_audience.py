@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from deployments.models import Deployment
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.lifecycle.chain.test_afterwards import submit_after
 from tests.unit.deployments.lifecycle.chain.test_current_results import advance, make_job
 from tests.unit.deployments.operations.change.conftest import scene
@@ -18,7 +18,7 @@ SECRET = "merger"
 
 @pytest.fixture
 def share(scene):
-    viewer = world.make_owner("charlie")
+    viewer = factories.make_owner("charlie")
     return lambda key: scene.ask("share", ID=key, With=viewer.did, Level="see")
 
 

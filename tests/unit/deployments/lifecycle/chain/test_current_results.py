@@ -16,7 +16,7 @@ from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.lifecycle.chain.test_afterwards import (
     RESULTS,
     get_bundle_store,
@@ -34,7 +34,7 @@ __all__ = ["scene"]
 
 
 def make_job(image="job:1", **params):
-    return world.make_ensemble(
+    return factories.make_ensemble(
         {"job": make_service(image, more={"results": ["/out"]}, **params) | {"type": "task"}}
     )
 

@@ -12,8 +12,8 @@ from capabilities.services import ensure_user_identity
 from dmsweb.accounts.services import create_user
 from dmsweb.home import Home
 from node.outside import OUTSIDE as NODE
-from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.content.project import Project
+from tests.support.deployments import factories
+from tests.support.deployments.compose_project import Project
 
 COMPOSE = """
 name: shop
@@ -39,7 +39,7 @@ def written(db: None, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: 
     monkeypatch.setattr(NODE, "probe", None)
     shutil.copytree(settings.DMS_HOME.root / "secrets", tmp_path / "home" / "secrets")
     settings.DMS_HOME = Home(tmp_path / "home")
-    made = Project(world.make_node(), ensure_user_identity(create_user("alice")), tmp_path / "shop")
+    made = Project(factories.make_node(), ensure_user_identity(create_user("alice")), tmp_path / "shop")
     made.secret("DB_PASSWORD", "the first password")
     made.write(
         compose_yaml=COMPOSE,

@@ -26,9 +26,9 @@ from deployments.storage.image.retention import (
 )
 from deployments.storage.image.rules import PinnedImage
 from deployments.storage.secret.issued_values import issue_instance_secrets, refresh_instance_secrets
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.deployments.compose_project import Project
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
-from tests.unit.deployments.lifecycle.content.project import Project
 from workers.storage.files import cleanup
 
 pytestmark = pytest.mark.slow
@@ -154,7 +154,7 @@ def test_another_node_gets_only_the_digest_of_the_pinned_image(project: Project)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
     assert project.apply()
     later = successor(project, "db")
-    later.spec, later.node = old.spec, world.make_node()
+    later.spec, later.node = old.spec, factories.make_node()
     assert resolve_pinned_image(later) == PinnedImage(sources=FIRST.sources)
 
 

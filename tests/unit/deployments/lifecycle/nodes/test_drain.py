@@ -19,14 +19,14 @@ from node.actors.invocation import invoke
 from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, NodeEvent
 from node.workers.selectors import compute_node_state
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
@@ -41,19 +41,23 @@ def drain(node: Node, who: Identity, **payload: Any) -> dict[str, Any]:
 
 
 def running(node: Node, owner: Identity, kind: str) -> Deployment:
-    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(kind)}))
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation(kind)})
+    )
     deployment_advance(deployment.pk)
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment
 
 
 def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(node, root) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     task = running(node, owner, "task")
     answer = drain(node, root, Reason="a new disk")
     assert (answer["Draining"], answer["Drained"], answer["Allocations"]) == (True, False, 1)
-    refused = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
+    refused = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation()})
+    )
     assert deployment_advance(refused.pk) == states.FAILED
     refused.refresh_from_db()
     assert [reason["check"] for reason in refused.reasons] == ["draining"]
@@ -61,7 +65,7 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     handle_freed_resources(node)
     node.refresh_from_db()
     assert node.drained_at is None
-    world.report_ended(task.allocations.get(), "completed")
+    factories.report_ended(task.allocations.get(), "completed")
     assert deployment_advance(task.pk) == states.COMPLETED
     handle_freed_resources(node)
     node.refresh_from_db()
@@ -70,7 +74,9 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     assert kinds == ["draining", "drained"]
     drain(node, root, Drain=False)
     assert (node.draining_at, node.drained_at, node.drain_reason) == (None, None, "")
-    again = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation()}))
+    again = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation()})
+    )
     assert deployment_advance(again.pk) == states.PROVISIONING
 
 
@@ -81,7 +87,7 @@ def test_a_node_on_which_nothing_runs_is_drained_at_once(node, root) -> None:
 
 
 def test_services_are_asked_to_stop_and_tasks_are_not(node, root) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     service, task = running(node, owner, "service"), running(node, owner, "task")
     assert drain(node, root, Stop=True, Reason="moving")["Stopping"] == 1
     service.refresh_from_db()
@@ -102,7 +108,7 @@ def test_commit_of_an_earlier_bid_is_refused_once_the_node_drains(node, root) ->
 def _spec() -> Any:
     from deployments.spec.ensemble import parse_ensemble_document
 
-    tree = world.make_ensemble({"one": world.make_allocation()})
+    tree = factories.make_ensemble({"one": factories.make_allocation()})
     return parse_ensemble_document({"V1": tree}).require_ensemble().allocations["one"].resources
 
 

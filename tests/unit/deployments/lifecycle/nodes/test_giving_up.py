@@ -24,9 +24,9 @@ from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Onboarding, Reservation
 from node.status.metrics import render_prometheus_metrics
 from node.workers.services import mark_node_offline
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.deployments.updates import run_until_settled
 from tests.unit.deployments.lifecycle.nodes.test_pausing import deploy
-from tests.unit.deployments.updating import run_until_settled
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
@@ -40,25 +40,25 @@ def root() -> Identity:
 @pytest.fixture
 def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     """The host, and a further machine that has been seen just now; both are onboarded."""
-    host, further = world.make_node(), world.make_node()
+    host, further = factories.make_node(), factories.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     handle_node_heartbeat(further, timezone.now(), starting=True)
     return host, further
 
 
 def start_on_node(node: Node, host: Node) -> Deployment:
-    deployment = world.submit_ensemble(
+    deployment = factories.submit_ensemble(
         host,
-        world.make_owner(),
-        world.make_ensemble(
-            {"one": world.make_allocation("service")},
+        factories.make_owner(),
+        factories.make_ensemble(
+            {"one": factories.make_allocation("service")},
             nodes={"here": {"allocations": ["one"], "peer": node.peer_id}},
         ),
     )
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     assert row.node == node
-    world.started(row)
+    factories.started(row)
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment
 
@@ -123,8 +123,8 @@ def test_service_keeps_running_when_the_machine_of_its_standby_is_given_up(
 ) -> None:
     host, further = two
     nodes = {"here": {"allocations": ["one"], "peer": host.peer_id, "redundancy": 1}}
-    deployment = world.submit_ensemble(
-        host, root, world.make_ensemble({"one": world.make_allocation("service")}, nodes=nodes)
+    deployment = factories.submit_ensemble(
+        host, root, factories.make_ensemble({"one": factories.make_allocation("service")}, nodes=nodes)
     )
     run_until_settled(deployment)
     assert deployment.instances.get(spare=True).node == further

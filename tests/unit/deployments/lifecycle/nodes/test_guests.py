@@ -25,7 +25,7 @@ from node.capability.rules.preferences import (
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 NIGHT = {"zone": "Europe/Berlin", "open": [{"from": "18:00", "to": "08:00"}]}
 SUMMER = datetime(2026, 7, 1, tzinfo=UTC)
@@ -66,14 +66,16 @@ def test_invalid_guest_hours_setting_is_refused(wrong: dict[str, Any]) -> None:
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 def running(node: Node, owner: Identity, kind: str = "service") -> Deployment:
-    deployment = world.submit_ensemble(node, owner, world.make_ensemble({"one": world.make_allocation(kind)}))
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation(kind)})
+    )
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        assert world.started(row)
+        assert factories.started(row)
     assert deployment_advance(deployment.pk) == states.RUNNING
     return deployment
 
@@ -87,7 +89,7 @@ def hours(node: Node, begin: datetime, end: datetime, **more: Any) -> None:
 
 
 def test_guest_work_is_notified_then_stopped_and_placed_elsewhere(node: Node) -> None:
-    alice, bob = world.make_owner("alice"), world.make_owner("bob")
+    alice, bob = factories.make_owner("alice"), factories.make_owner("bob")
     own, guest = running(node, alice), running(node, bob)
     now = timezone.now()
     assert sync_eviction_notices(node, now) == set()
@@ -104,10 +106,10 @@ def test_guest_work_is_notified_then_stopped_and_placed_elsewhere(node: Node) ->
     assert (row.stopping, own.allocations.get().stopping) == (True, False)
     # It has the grace period of every stop. Nothing else happens before it has ended.
     assert (row.status, guest.bid_requests.count()) == ("running", 1)
-    world.report_ended(row, "stopped", None)
+    factories.report_ended(row, "stopped", None)
     assert deployment_advance(guest.pk) == states.UPDATING
     assert guest.instances.get().status == "terminated"
-    other = world.make_node()
+    other = factories.make_node()
     Deployment.objects.filter(pk=guest.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
     deployment_advance(guest.pk)
     again = guest.allocations.get()
@@ -117,9 +119,9 @@ def test_guest_work_is_notified_then_stopped_and_placed_elsewhere(node: Node) ->
 
 @pytest.mark.parametrize("noticed_before", [False, True])
 def test_task_that_completes_during_eviction_counts_as_completed(node: Node, noticed_before: bool) -> None:
-    guest = running(node, world.make_owner(), "task")
+    guest = running(node, factories.make_owner(), "task")
     row, now = guest.allocations.get(), timezone.now()
-    world.make_node()
+    factories.make_node()
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2))
     deployment_advance(guest.pk)
     record_allocation_end(

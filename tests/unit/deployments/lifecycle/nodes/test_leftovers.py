@@ -13,18 +13,18 @@ from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from node.models import Node, NodeEvent, PortReservation, Reservation
 from node.statements.resources import StrayReservationFreed
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.django_db
 
 
 def running(node: Node) -> Allocation:
-    tree = world.make_ensemble({"one": world.make_allocation("service")})
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")})
     tree["nodes"]["here"]["peer"] = node.peer_id
-    deployment = world.submit_ensemble(node, world.make_owner(), tree)
+    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    world.started(row)
+    factories.started(row)
     deployment_advance(deployment.pk)
     row.refresh_from_db()
     return row
@@ -39,7 +39,7 @@ def aged() -> None:
 
 
 def test_consistent_ledger_is_left_unchanged() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     running(node)
     aged()
     assert repair_ledger(node, timezone.now()) == []
@@ -48,7 +48,7 @@ def test_consistent_ledger_is_left_unchanged() -> None:
 
 
 def test_orphaned_reservations_and_ports_are_freed_once_they_are_old() -> None:
-    node, other = world.make_node(), world.make_node()
+    node, other = factories.make_node(), factories.make_node()
     row, foreign = running(node), running(other)
     PortReservation.objects.create(node=node, port=20_000, allocation_id=row.pk)
     PortReservation.objects.create(node=other, port=20_000, allocation_id=foreign.pk)
@@ -65,7 +65,7 @@ def test_orphaned_reservations_and_ports_are_freed_once_they_are_old() -> None:
 
 
 def test_missing_reservation_of_a_running_allocation_is_recreated() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     row = running(node)
     before = Reservation.objects.values("cpu_centicores", "ram_bytes", "disk_bytes", "state", "owner").get()
     aged()

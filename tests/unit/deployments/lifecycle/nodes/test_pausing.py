@@ -19,15 +19,15 @@ from deployments.services.stop import request_deployment_stop
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
-from tests.unit.deployments import played_site, world
-from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.remote.test_changing_parts import release
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories, fake_provider
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
 )
+from tests.unit.deployments.engine.conftest import check_predicted_facts
+from tests.unit.deployments.remote.test_changing_parts import release
 
 __all__ = ["check_predicted_facts", "release"]
 pytestmark = pytest.mark.slow
@@ -37,7 +37,7 @@ with_provider = pytest.mark.django_db(transaction=True, databases=["default", "n
 @pytest.fixture
 def node(monkeypatch, db):
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 def make_workspace(version=1):
@@ -47,8 +47,8 @@ def make_workspace(version=1):
 
 
 def deploy(node, ensemble=None):
-    deployment = world.submit_ensemble(
-        node, world.make_owner(), ensemble or make_service_ensemble(lab=make_workspace())
+    deployment = factories.submit_ensemble(
+        node, factories.make_owner(), ensemble or make_service_ensemble(lab=make_workspace())
     )
     run_until_settled(deployment)
     return deployment
@@ -83,7 +83,7 @@ def paused(node):
 
 def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node):
     deployment = deploy(node, make_service_ensemble(lab=make_workspace(), sidecar=make_service()))
-    world.make_node()
+    factories.make_node()
     take_back(node, notice=timedelta(hours=1))
     run_until_settled(deployment)
     assert list_states(deployment) == ["running", "running"]
@@ -124,7 +124,7 @@ def test_paused_work_does_not_block_allocations_that_can_move(node):
     deployment = deploy(node, ensemble)
     take_back(node)
     run_until_settled(deployment)
-    world.make_node()
+    factories.make_node()
     for _ in range(3):
         ask_again(deployment)
     assert list_states(deployment) == ["paused", "terminated", "running"]
@@ -133,7 +133,7 @@ def test_paused_work_does_not_block_allocations_that_can_move(node):
 
 @pytest.mark.parametrize("cause", ["move", "offboard"])
 def test_paused_work_leaves_when_a_person_gives_up_its_files(node, paused, cause):
-    other = world.make_node()
+    other = factories.make_node()
     if cause == "move":
         move_deployment(paused, paused.owner, "", (), now=timezone.now(), deadline_s=None)
     else:
@@ -145,7 +145,7 @@ def test_paused_work_leaves_when_a_person_gives_up_its_files(node, paused, cause
 
 def test_operator_can_move_services_with_a_drain(node):
     deployment = deploy(node)
-    other = world.make_node()
+    other = factories.make_node()
     take_back(node, notice=None)
     run_until_settled(deployment)
     assert deployment.allocations.get().node == other
@@ -175,19 +175,19 @@ def test_stopping_paused_work_ends_its_wait_for_the_machine(node, paused, whole)
 @with_provider
 def test_job_evicted_by_a_provider_resumes_on_that_provider(here, there):
     Peer.objects.update(version=SLEEP_SINCE)
-    deployment = played_site.start_remote_deployment(
+    deployment = fake_provider.start_remote_deployment(
         here, there, allocations=make_service_ensemble(one=make_workspace())["allocations"]
     )
-    played_site.step_parts(deployment)
+    fake_provider.step_parts(deployment)
     there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
-    played_site.deliver_report(there, deployment)
+    fake_provider.deliver_report(there, deployment)
     deployment_advance(deployment.pk)
     assert list_states(deployment) == ["paused"]
     assert find_due_part_message(deployment.parts.get(), timezone.now()).payload["Asleep"]
 
-    played_site.step_parts(deployment)
+    fake_provider.step_parts(deployment)
     there.status, there.states, there.lapsed = "Running", {"one": "running"}, False
     deployment_advance(deployment.pk)
-    played_site.collect_bids(deployment)
-    played_site.step_parts(deployment)
+    fake_provider.collect_bids(deployment)
+    fake_provider.step_parts(deployment)
     assert list_states(deployment) == ["running"]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from node.models import Node, Onboarding
-from tests.unit.deployments.world import GIB
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments.factories import GIB
+from tests.support.node.messaging import LocalSite
 
 
 @pytest.fixture

@@ -32,22 +32,21 @@ from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.workers.services import mark_lost_nodes, record_heartbeat
 from tests.support.backups import set_up_repository
-from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
-from tests.unit.deployments import updating
-from tests.unit.deployments.billing.cost.books import PartnerSite, make_charged_span
-from tests.unit.deployments.lifecycle.notice import causes
-from tests.unit.deployments.lifecycle.notice.causes import (
+from tests.support.deployments import notice_causes, updates
+from tests.support.deployments.billing import PartnerSite, make_charged_span
+from tests.support.deployments.fake_provider import FakeProvider, register_provider
+from tests.support.deployments.notice_causes import (
     ALWAYS,
     complete_task,
     crash_allocation,
     make_single_ensemble,
     start_job,
 )
-from tests.unit.deployments.played_site import FakeProvider, register_provider
-from tests.unit.node.doorway import LocalSite
-from tests.unit.node.machines import CARD, GIB, FixedProbe, make_node, make_usage
+from tests.support.node.fake_site import make_reachable
+from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
+from tests.support.node.messaging import LocalSite
+from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
 from tests.unit.node.notice.conftest import run_worker
-from tests.unit.node.other_site import make_reachable
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 
@@ -62,21 +61,21 @@ def ask(who: Identity, path: str, **members: Any) -> dict[str, Any]:
 
 def trouble_with_work(site: LocalSite) -> None:
     """Cause each notice about a deployment once: all for `person`, but that for `root` with whom one is shared."""
-    first = start_job(site, make_single_ensemble(resources=causes.WHOLE_NODE))
+    first = start_job(site, make_single_ensemble(resources=notice_causes.WHOLE_NODE))
     waiting = start_job(site, make_single_ensemble() | {"max_runtime": "10h"}, queue=True)
     complete_task(first)
     deployment_advance(waiting.pk, has_room=True)
-    updating.run_until_settled(waiting)
+    updates.run_until_settled(waiting)
     notify_of_runtime_limits(timezone.now() + timedelta(hours=9))
     crash_allocation(start_job(site, make_single_ensemble()))
     crash_allocation(start_job(site, make_single_ensemble("service", **ALWAYS)), times=9)
-    shared = causes.badly_updated(site)
+    shared = notice_causes.badly_updated(site)
     ask(site.person, "/dms/node/deployment/share", ID=shared.pk, With="root", Level="see")
     ask(site.root, "/dms/node/drain", Move=True)
     site.node.refresh_from_db()
     assert shared.pk in sync_eviction_notices(site.node, timezone.now())
-    updating.run_until_settled(shared)
-    causes.news()
+    updates.run_until_settled(shared)
+    notice_causes.news()
 
 
 def trouble_with_site(site: LocalSite, patch: pytest.MonkeyPatch, folder: Path) -> None:
@@ -170,4 +169,4 @@ def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
         assert mail["To"] == f"{data['to']}@example.org"
     assert unconfirmed_mails
     assert {one["Message-ID"] for one in unconfirmed_mails} <= {one["Message-ID"] for one in mails.got}
-    assert causes.SECRET not in str(documents) + "".join(one.get_content() for one in mails.got)
+    assert notice_causes.SECRET not in str(documents) + "".join(one.get_content() for one in mails.got)

@@ -18,14 +18,14 @@ from deployments.lifecycle.notice.rules import find_time_left_if_low_s
 from deployments.placement.quota.services import set_quota
 from deployments.rules.sharing import Level
 from node.notice.models import Notice
-from tests.unit.deployments.lifecycle.notice.causes import (
+from tests.support.deployments.factories import GIB
+from tests.support.deployments.notice_causes import (
     complete_task,
     format_notice,
     make_single_ensemble,
     start_job,
 )
-from tests.unit.deployments.world import GIB
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 
 pytestmark = pytest.mark.slow
 

@@ -22,10 +22,9 @@ from deployments.services.stop import request_deployment_stop, stop_overdue_depl
 from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node, Notice
-from tests.unit.deployments import played_site, updating, world
-from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import replace_gpu_samples
-from tests.unit.deployments.lifecycle.notice import causes
-from tests.unit.deployments.lifecycle.notice.causes import (
+from tests.support.deployments import factories, fake_provider, notice_causes, updates
+from tests.support.deployments.fake_provider import CHANGING, FakeProvider
+from tests.support.deployments.notice_causes import (
     ALWAYS,
     WHOLE_NODE,
     advance_time,
@@ -36,8 +35,8 @@ from tests.unit.deployments.lifecycle.notice.causes import (
     make_single_ensemble,
     start_job,
 )
-from tests.unit.deployments.played_site import CHANGING, FakeProvider
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
+from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import replace_gpu_samples
 from workers.storage.volume.limits import warn_near_disk_limit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -54,7 +53,7 @@ def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: LocalSit
     complete_task(start_job(site, make_single_ensemble()))
     assert events.list_events_to_notify(timezone.now() - timedelta(seconds=1)) == []
     (line,) = events.list_events_to_notify(timezone.now() + timedelta(minutes=1))
-    (notice,) = causes.news()
+    (notice,) = notice_causes.news()
     assert (notice.to, notice.kind, notice.title) == (site.person, "ended", "job has completed")
     assert browser(site).get(notice.path, follow=True).status_code == 200
     Notice.objects.all().delete()
@@ -65,7 +64,7 @@ def test_end_is_notified_once_after_a_delay_and_links_to_its_page(site: LocalSit
 def test_failure_is_one_notice_without_workload_output(site: LocalSite) -> None:
     row = start_job(site, make_single_ensemble())
     crash_allocation(row)
-    assert causes.SECRET in row.reason
+    assert notice_causes.SECRET in row.reason
     assert list_notices() == [FAILED]
 
 
@@ -119,7 +118,7 @@ def test_stop_is_notified_unless_the_owner_requested_it(site: LocalSite, who: st
         invoke(identity=asker, path="/dms/node/deployment/shutdown", payload={"ID": row.pk}, source="web")
     else:
         request_allocation_stop(row.allocations.get(), actor=asker.did, name=who)
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     cause = "shutdown asked for by root" if whole else "root asked to stop here.one"
     assert row.completed_at is not None
     assert list_notices() == ([] if who == "person" else [f"ended: job was stopped. Cause: {cause}."])
@@ -133,12 +132,12 @@ def test_time_limit_stop_is_notified_even_after_an_earlier_stop_by_the_owner(
 ) -> None:
     row = start_job(site, make_single_ensemble(kind) | {"max_runtime": "1h"})
     request_deployment_stop(row, "enough", actor=site.person.did)
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     invoke(identity=site.person, path="/dms/node/deployment/start", payload={"ID": row.pk}, source="web")
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     assert list_notices() == []
     stop_overdue_deployments(site.node, timezone.now() + timedelta(hours=2))
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     assert list_notices() == [f"{title}. Cause: it has run for 1 h, its max_runtime."]
 
 
@@ -170,7 +169,8 @@ def test_crash_loop_that_exhausts_its_restarts_is_notified_only_as_failed(site: 
 
 def test_replicas_that_each_crash_once_are_no_crash_loop(site: LocalSite) -> None:
     row = start_job(
-        site, world.make_ensemble({name: world.make_allocation("service", **ALWAYS) for name in "abc"})
+        site,
+        factories.make_ensemble({name: factories.make_allocation("service", **ALWAYS) for name in "abc"}),
     )
     for name in "abc":
         crash_allocation(row, name)
@@ -180,14 +180,14 @@ def test_replicas_that_each_crash_once_are_no_crash_loop(site: LocalSite) -> Non
 
 def test_stay_down_failure_is_notified_again_after_a_manual_start(site: LocalSite) -> None:
     row = start_job(
-        site, world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
+        site, factories.make_ensemble({name: factories.make_allocation("service") for name in ("one", "two")})
     )
     crash_allocation(row)
     assert list_notices() == [
         "failed: job has failed in part. one failed: exit code 3. It stays down, and the rest goes on."
     ]
     request_allocation_start(row.allocations.get(name="one"), actor=site.person.did, name="person")
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     crash_allocation(row)
     assert list_notice_kinds() == ["failed"]
     crash_allocation(row, "two")
@@ -195,7 +195,7 @@ def test_stay_down_failure_is_notified_again_after_a_manual_start(site: LocalSit
 
 
 def test_failed_update_sends_only_a_rollback_notice(site: LocalSite) -> None:
-    row = causes.badly_updated(site)
+    row = notice_causes.badly_updated(site)
     assert (row.status, row.version.number) == ("Running", 1)
     assert list_notices() == [
         "went_back: job went back to version 1. Version 2 did not come up. web failed: exit code 3."
@@ -204,15 +204,15 @@ def test_failed_update_sends_only_a_rollback_notice(site: LocalSite) -> None:
 
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 def test_an_update_that_pauses_after_its_failure_is_one_notice(site: LocalSite, order: str) -> None:
-    causes.badly_updated(site, update={"failure_action": "pause", "order": order})
+    notice_causes.badly_updated(site, update={"failure_action": "pause", "order": order})
     (notice,) = list_notices()
     assert notice.startswith("failed: job has paused its update. Version 2 did not come up.")
 
 
 def test_successful_update_sends_no_notice(site: LocalSite) -> None:
-    row = start_job(site, updating.make_service_ensemble(web=updating.make_service()))
-    updating.change_ensemble(row, updating.make_service_ensemble(web=updating.make_service(2)))
-    updating.run_until_settled(row)
+    row = start_job(site, updates.make_service_ensemble(web=updates.make_service()))
+    updates.change_ensemble(row, updates.make_service_ensemble(web=updates.make_service(2)))
+    updates.run_until_settled(row)
     assert (row.version.number, list_notices()) == (2, [])
 
 
@@ -224,9 +224,9 @@ def test_queued_deployment_is_notified_when_it_gets_placed(site: LocalSite, canc
     if cancelled:
         request_deployment_stop(row, "cancelled", actor=site.person.did)
     request_deployment_stop(first, "enough", actor=site.root.did)
-    updating.run_until_settled(first)
+    updates.run_until_settled(first)
     deployment_advance(row.pk, has_room=True)
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     assert list_notices() == ([] if cancelled else ["left_queue: job has left the queue. It runs now."])
 
 
@@ -239,7 +239,7 @@ def test_repeated_attempts_to_leave_a_drained_node_send_one_notice(
     site.node.refresh_from_db()
     for _ in range(3):
         sync_eviction_notices(site.node, timezone.now())
-        updating.run_until_settled(row)
+        updates.run_until_settled(row)
         row.updates.update(changed_at=timezone.now() - timedelta(hours=1))
     assert row.events.filter(news="evicted").count() > 1
     (notice,) = list_notices()
@@ -250,7 +250,7 @@ def test_repeated_attempts_to_leave_a_drained_node_send_one_notice(
 def test_approaching_disk_limit_sends_one_notice(site: LocalSite) -> None:
     allocation = start_job(site, make_single_ensemble()).allocations.get()
     for used in (50, 81, 96):
-        warn_near_disk_limit(allocation, used, 100, place=lambda: f"the folder /{causes.SECRET}")
+        warn_near_disk_limit(allocation, used, 100, place=lambda: f"the folder /{notice_causes.SECRET}")
     text = "one has written 80 % of the disk that it may use. At the limit it ends."
     assert list_notices() == [f"nearly_used: job has nearly filled its disk. {text}"]
 
@@ -288,7 +288,7 @@ def test_array_tasks_and_jobs_of_other_sites_leave_no_pending_notices(
 ) -> None:
     row = start_job(site, make_single_ensemble())
     Deployment.objects.update(**columns)
-    world.report_ended(row.allocations.get(), "exit_code", 1)
+    factories.report_ended(row.allocations.get(), "exit_code", 1)
     assert DeploymentEvent.objects.exclude(news=None).exists()
     assert not DeploymentEvent.objects.filter(untold=True).exists()
 
@@ -303,7 +303,7 @@ def test_deleted_deployment_sends_no_notice(site: LocalSite) -> None:
 def reported(there: FakeProvider, row: Deployment, **facts: Any) -> None:
     report = there.report(row.pk)
     report["Allocations"][0] |= facts
-    played_site.deliver_report(there, row, report)
+    fake_provider.deliver_report(there, row, report)
     deployment_advance(row.pk)
 
 
@@ -313,13 +313,13 @@ class TestOnAnotherSite:
     def test_remote_failure_notice_omits_text_from_the_provider(
         self, here: LocalSite, there: FakeProvider
     ) -> None:
-        row = played_site.start_remote_deployment(here, there)
-        reported(there, row, status="failed", reason=causes.SECRET, detail=causes.SECRET)
-        played_site.step_parts(row)
+        row = fake_provider.start_remote_deployment(here, there)
+        reported(there, row, status="failed", reason=notice_causes.SECRET, detail=notice_causes.SECRET)
+        fake_provider.step_parts(row)
         assert list_notices() == ["failed: one has failed. one failed: unknown cause."]
 
     def test_a_crash_loop_is_one_notice(self, here: LocalSite, there: FakeProvider) -> None:
-        row = played_site.start_remote_deployment(here, there)
+        row = fake_provider.start_remote_deployment(here, there)
         for attempt in range(2, 12):
             reported(there, row, status="pending", attempt=attempt, reason="oom_killed")
             reported(there, row, attempt=attempt)
@@ -330,12 +330,14 @@ class TestOnAnotherSite:
     def test_eviction_notice_from_a_provider_reaches_the_owner(
         self, here: LocalSite, there: FakeProvider
     ) -> None:
-        row = played_site.start_remote_deployment(here, there, allocations={"one": world.make_allocation()})
+        row = fake_provider.start_remote_deployment(
+            here, there, allocations={"one": factories.make_allocation()}
+        )
         reported(there, row, must_leave="box is for its owners from Mon 08:00 UTC")
         assert list_notice_kinds() == ["must_move"]
 
     def test_work_on_a_lost_site_gets_a_must_move_notice(self, here: LocalSite, there: FakeProvider) -> None:
-        played_site.start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
-        played_site.simulate_silence(timedelta(minutes=5))
+        fake_provider.start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
+        fake_provider.simulate_silence(timedelta(minutes=5))
         (notice,) = list_notices()
         assert notice.startswith("must_move: one has to move. Its machine is lost")

@@ -14,7 +14,7 @@ from deployments.lifecycle.allocation.services.assignments import list_node_assi
 from deployments.lifecycle.allocation.services.names import find_layout_executor
 from deployments.models import Allocation, Deployment
 from node.outside import OUTSIDE
-from tests.unit.deployments.operations.array.batch import Batch
+from tests.support.deployments.arrays import Batch
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,9 @@ from deployments.engine.freed_resources import handle_freed_remote_capacity
 from deployments.models import Deployment
 from deployments.placement.price.services import set_price_limit
 from node.models import Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.operations.array.batch import Batch
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.arrays import Batch
+from tests.support.deployments.fake_provider import (
     FakeProvider,
     again,
     collect_bids,
@@ -24,10 +24,10 @@ from tests.unit.deployments.played_site import (
     simulate_silence,
     step_parts,
 )
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-ONE = {"allocations": {"one": world.make_allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
+ONE = {"allocations": {"one": factories.make_allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
 SMALL = {"ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
 
 
@@ -106,7 +106,9 @@ def test_head_of_the_queue_immediately_requests_bids_for_remotely_freed_capacity
 ) -> None:
     offer_capacity(here)
     there.spoil = lambda bids: []
-    large = world.make_ensemble({"one": world.make_allocation(resources={"cpu": {"cores": 2}} | SMALL)})
+    large = factories.make_ensemble(
+        {"one": factories.make_allocation(resources={"cpu": {"cores": 2}} | SMALL)}
+    )
     array = Batch.of(here.node, here.root, "0-2", Ensemble=large)
     for index in (0, 1, 2, 1, 2):  # two lose the race for this node, and ask again
         collect_bids(array.task(index).deployment)

@@ -28,8 +28,8 @@ from node.actors.invocation import invoke
 from node.models import Node
 from node.notice.models import Notice
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.operations.array.batch import TASK, Batch, ask
+from tests.support.deployments import factories
+from tests.support.deployments.arrays import TASK, Batch, ask
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
 from tests.unit.workers.storage.test_file_store import upload_folder
 
@@ -104,7 +104,7 @@ def test_a_batch_of_tasks_wakes_the_engine_once_and_then_the_array_once(
 
 def test_work_of_other_users_goes_before_waiting_tasks(site: People) -> None:
     array = batch(site, "0-99")
-    other = world.submit_ensemble(site.node, site.identity("charlie"), TASK, queue=True)
+    other = factories.submit_ensemble(site.node, site.identity("charlie"), TASK, queue=True)
     deployment_advance(other.pk)
     array.end(0)
     array.turn()
@@ -170,10 +170,10 @@ def test_a_task_on_a_lost_node_runs_again_without_using_a_retry(site: People) ->
 @pytest.mark.parametrize(("is_lost", "checkpoint"), [(True, "c" * 64), (False, None)])
 def test_next_try_gets_the_last_copy_of_the_results_only_after_a_lost_machine(site, is_lost, checkpoint):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
-    job = world.make_allocation(
+    job = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
     )
-    array = batch(site, "0", Ensemble=world.make_ensemble({"main": job}), Retries=1)
+    array = batch(site, "0", Ensemble=factories.make_ensemble({"main": job}), Retries=1)
     ResultsCopy.objects.create(allocation=Allocation.objects.get(), attempt=1, digest="c" * 64, size_bytes=1)
     if is_lost:
         Node.objects.update(lost_at=timezone.now() - timedelta(minutes=1))
@@ -218,8 +218,10 @@ def test_array_that_is_blocked_for_a_day_fails(site: People) -> None:
 
 
 def test_an_array_whose_tasks_fit_nowhere_fails_at_once_with_the_reason(site: People) -> None:
-    large = world.make_allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
-    array = batch(site, "0-999", Ensemble=world.make_ensemble({"main": large}))
+    large = factories.make_allocation(
+        resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}}
+    )
+    array = batch(site, "0-999", Ensemble=factories.make_ensemble({"main": large}))
     assert (array.row.state, array.row.cancelled) == ("failed", 1000)
     assert "64 cores" in array.row.reason
     assert not Deployment.objects.filter(delete_wanted=False).exists()
@@ -234,7 +236,7 @@ def test_a_closed_account_starts_no_further_task(site: People) -> None:
 
 def test_services_and_tasks_beyond_the_whole_quota_are_refused(site: People) -> None:
     with pytest.raises(Refusal, match="web is a service"):
-        batch(site, "0-1", Ensemble=world.make_ensemble({"web": world.make_allocation("service")}))
+        batch(site, "0-1", Ensemble=factories.make_ensemble({"web": factories.make_allocation("service")}))
     set_quota(site.identity("bob"), {"cpu_centicores": 10})
     with pytest.raises(Refusal, match="quota"):
         batch(site, "0-1")
@@ -320,7 +322,9 @@ def test_the_files_of_an_array_stay_while_a_task_may_still_run(site: People, tmp
     (tmp_path / "data").write_text("x")
     digest = upload_folder(get_upload_store(bob), tmp_path)
     execution = {"type": "docker", "image": "any", "files": [{"path": "/work", "bundle": digest}]}
-    tree = world.make_ensemble({"main": world.make_allocation(executor="docker", execution=execution)})
+    tree = factories.make_ensemble(
+        {"main": factories.make_allocation(executor="docker", execution=execution)}
+    )
     get_upload_store(bob).commit_bundle(digest)
     array = batch(site, "0", Ensemble=tree)
     array.finish(0)

@@ -19,8 +19,8 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.reports import report_prepared
-from tests.unit.deployments import world
 
 
 def make_service(
@@ -29,7 +29,7 @@ def make_service(
     """Return the YAML tree of a container. `params` are members of its execution, `more` those of the allocation."""
     resources = {"cpu": {"cores": cores}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
     execution = {"type": "docker", "image": image} | params
-    return world.make_allocation(
+    return factories.make_allocation(
         "service", executor="docker", execution=execution, resources=resources, **more or {}
     )
 
@@ -40,7 +40,7 @@ def make_shop_ensemble(web: Any = None, **others: Any) -> dict[str, Any]:
         "web": web or make_service(),
         "db": make_service("db:1", more={"volumes": ["shop_data:/data"]}),
     } | others
-    return world.make_ensemble(
+    return factories.make_ensemble(
         {name: one for name, one in allocations.items() if one}, metadata={"name": "shop"}
     )
 
@@ -92,26 +92,26 @@ def _step(row: Allocation) -> bool:
     if row.status in ALLOCATION_TERMINAL:
         return False
     if row.desired in UNWANTED:
-        return world.report_ended(row, "stopped")
+        return factories.report_ended(row, "stopped")
     if row.status != "pending":
         return False
     if row.workload.document()["image"] == "broken":
-        return world.report_ended(row, "start_failed", None)
+        return factories.report_ended(row, "start_failed", None)
     if row.desired == Desired.STANDBY and row.prepared_at is None:
         report_prepared(row)
         return True
-    if row.desired != Desired.RUN or not world.started(row):
+    if row.desired != Desired.RUN or not factories.started(row):
         return False
     if row.type == "task":
         failing = row.workload.document()["image"] == "failing"
-        return world.report_ended(row, "exit_code" if failing else "completed", int(failing))
+        return factories.report_ended(row, "exit_code" if failing else "completed", int(failing))
     return bool(Allocation.objects.filter(pk=row.pk).update(up_at=timezone.now() - timedelta(minutes=1)))
 
 
 @pytest.fixture
 def scene(db: None, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()
+    node = factories.make_node()
     people = (
         ensure_user_identity(create_user(name, admin=name == "root")) for name in ("root", "alice", "bob")
     )

@@ -13,7 +13,7 @@ from deployments.operations.change.services import apply_version_change, build_v
 from deployments.placement.price.services import sum_hourly_price
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,7 @@ def test_update_request_of_the_original_dms_replaces_only_changed_allocations(sc
     scene.run(make_shop_ensemble())
     before, document = (
         serving(scene),
-        serialize_ensemble(world.parse_or_refuse(make_shop_ensemble(make_service("web:2")))[0]),
+        serialize_ensemble(factories.parse_or_refuse(make_shop_ensemble(make_service("web:2")))[0]),
     )
     answer = scene.ask("update", EnsembleID=scene.key, Ensemble=document)
     assert (answer["OK"], answer["Error"], answer["Version"]) == (True, "", 2)
@@ -170,7 +170,10 @@ def test_concurrent_edit_is_refused_with_the_other_authors_changes(scene: Scene)
 def test_version_applied_between_check_and_lock_is_not_overwritten(scene: Scene) -> None:
     scene.run(make_shop_ensemble())
     change = build_version_change(
-        scene.row, scene.alice, world.parse_or_refuse(make_shop_ensemble(make_service(cores=1)))[0], source=""
+        scene.row,
+        scene.alice,
+        factories.parse_or_refuse(make_shop_ensemble(make_service(cores=1)))[0],
+        source="",
     )
     scene.apply(make_shop_ensemble(make_service("web:2")))
     with pytest.raises(Refusal, match="is at version 2"):
@@ -244,7 +247,7 @@ def test_only_a_price_that_rises_above_the_limit_needs_an_agreement(priced: Scen
 
 
 def test_administrator_cannot_move_work_above_the_owners_price_limit(priced: Scene) -> None:
-    dear = Node.objects.filter(pk=world.make_node().pk)
+    dear = Node.objects.filter(pk=factories.make_node().pk)
     dear.update(name="dear", price={"amount": "9", "currency": "EUR"})
     priced.ask("price/limit", Limit={"amount": "5", "currency": "EUR"})
     asked = {"ID": priced.key, "To": "dear"}
@@ -272,7 +275,7 @@ def test_a_completed_task_of_an_ended_deployment_runs_again_only_if_it_has_chang
     scene: Scene, second: str
 ) -> None:
     def tasks(image: str) -> dict[str, Any]:
-        return world.make_ensemble(
+        return factories.make_ensemble(
             {"first": make_service() | {"type": "task"}, "second": make_service(image) | {"type": "task"}}
         )
 

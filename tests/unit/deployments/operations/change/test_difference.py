@@ -10,12 +10,12 @@ import pytest
 from deployments.operations.change.rules.difference import Difference, add_downtime_reasons, diff_ensembles
 from deployments.operations.change.rules.fields import diff_fields
 from dmsweb.cli.change.differences import format_difference_lines
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
 
 
 def between(before: dict[str, Any], after: dict[str, Any]) -> Difference:
-    old, new = (world.parse_or_refuse(one)[0] for one in (before, after))
+    old, new = (factories.parse_or_refuse(one)[0] for one in (before, after))
     return add_downtime_reasons(diff_ensembles(old, new), new, {})
 
 
@@ -99,7 +99,7 @@ def test_public_port_causes_downtime_unless_the_order_is_start_first() -> None:
 
 def test_the_order_of_allocations_is_no_difference() -> None:
     tree = make_shop_ensemble()
-    turned = world.make_ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
+    turned = factories.make_ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
     assert not between(tree, turned)
 
 

@@ -10,7 +10,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Version
 from deployments.spec.ensemble.model import Ensemble
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
@@ -37,7 +37,7 @@ def build_pinned_file(peer: str) -> dict[str, Any]:
 
 @pytest.fixture
 def other(scene: Scene) -> Node:
-    node = world.make_node()
+    node = factories.make_node()
     Node.objects.filter(pk=node.pk).update(name="other")
     return node
 

@@ -16,7 +16,7 @@ from deployments.operations.array import services
 from deployments.operations.array.feeder import advance_array
 from dmsweb.database.sqlite.gate import WriteGate
 from node.models import Onboarding
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service
 
 pytestmark = [
@@ -25,7 +25,7 @@ pytestmark = [
     pytest.mark.sqlite,
 ]
 ARRAY = "/dms/node/deployment/array"
-TASK = world.make_ensemble({"one": make_service() | {"type": "task"}})
+TASK = factories.make_ensemble({"one": make_service() | {"type": "task"}})
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
 def test_deployment_with_maximum_replicas_never_delays_a_heartbeat(scene, longest):
     tiny = {"cpu": {"cores": 0.01}, "ram": {"size": "4MiB"}, "disk": {"size": "1MiB"}}
     Onboarding.objects.update(cpu_centicores=100_000)
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {f"s{n}": make_service() | {"resources": tiny, "replicas": 100} for n in range(10)}
     )
     key = scene.ask("new", Ensemble=tree)["EnsembleID"]

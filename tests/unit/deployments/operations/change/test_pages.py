@@ -13,8 +13,8 @@ from deployments.models import Part
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
+from tests.support.deployments import factories
 from tests.support.random_words import strip_random_words
-from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
@@ -111,7 +111,7 @@ def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) ->
         )
 
     assert "EUR" not in strip_random_words(review())
-    lent = world.make_node()
+    lent = factories.make_node()
     Node.objects.filter(pk=lent.pk).update(site="did:key:zother")
     Part.objects.create(deployment=scene.row, site="did:key:zother", epoch=1)
     scene.row.allocations.filter(name="db").update(node=lent)
@@ -208,7 +208,7 @@ def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -
     Volume.objects.create(
         node=scene.node, owner=scene.alice, folder="f", name="shop_data", mounted_at=timezone.now()
     )
-    there = world.make_node()
+    there = factories.make_node()
     Node.objects.filter(pk=there.pk).update(name="<there>")
     assert "&lt;there&gt;" in pages.get("move/")
     assert "Not moved: " in pages.post("move/", 404, to="nowhere").content.decode()

@@ -13,7 +13,7 @@ from deployments.models import Allocation
 from deployments.services.stop import stop_overdue_deployments
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.client.single_task import SingleTask, render_valid_ensemble
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import Scene, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
@@ -27,13 +27,13 @@ def start_job(scene: Scene) -> Allocation:
     )
     scene.key = scene.ask("new", Ensemble=render_valid_ensemble(task), MaxRuntimeSeconds=43_200)["EnsembleID"]
     deployment_advance(scene.key)
-    world.started(job := scene.row.allocations.get())
+    factories.started(job := scene.row.allocations.get())
     deployment_advance(scene.key)
     return job
 
 
 def test_job_that_ran_out_of_memory_restarts_with_more_memory(scene: Scene) -> None:
-    world.report_ended(start_job(scene), "oom_killed", 137)
+    factories.report_ended(start_job(scene), "oom_killed", 137)
     deployment_advance(scene.key)
     assert f"deployments resize {scene.key[:8]} --ram 512MiB" in scene.row.reasons[0]["hint"]
 
@@ -66,8 +66,10 @@ def test_job_at_its_time_limit_suggests_the_command_to_extend_it(scene: Scene) -
 
 
 def test_resources_from_a_template_keep_their_other_amounts(scene: Scene) -> None:
-    small = world.make_allocation()["resources"]
-    tree = world.make_ensemble({"job": world.make_allocation(resources="small")}, resources={"small": small})
+    small = factories.make_allocation()["resources"]
+    tree = factories.make_ensemble(
+        {"job": factories.make_allocation(resources="small")}, resources={"small": small}
+    )
     scene.key = scene.ask("new", Ensemble=tree)["EnsembleID"]
     scene.ask("update/resize", ID=scene.key, Limits={"RAMBytes": 2 * GIB})
     resources = load_version_ensemble(scene.row.version_id).allocations["job"].resources

@@ -14,7 +14,7 @@ from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 from workers.storage.files.store import BundleStore
 
@@ -32,7 +32,7 @@ def shared(scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sce
         scene.ask("secret/set", Name=name, Secret="alice:value")
     login = {"username": "alice", "password": "${secret:BANK}"}
     diary = make_service("other.example/diary:1", registry_login=login, more={"volumes": ["shop_diary:/d"]})
-    scene.run(world.make_ensemble({"diary": diary}))
+    scene.run(factories.make_ensemble({"diary": diary}))
     mounts = {"volumes": [{"type": "local", "src": "fonts", "mount_destination": "/f", "read_only": True}]}
     scene.run(make_shop_ensemble(make_service(f"{APP}:1", more=mounts, **KNOWN)))
     scene.ask("share", ID=scene.key, With="bob", Level="manage")

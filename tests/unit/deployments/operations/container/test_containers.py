@@ -26,7 +26,7 @@ from node.actors.invocation import invoke
 from node.machine.services.hardware import record_external_containers
 from node.models import ForeignContainer, Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.docker.rules.container import format_container_name
 
 pytestmark = pytest.mark.slow
@@ -49,7 +49,7 @@ class Place:
         started = self.ask(who, "start", **(START | changes))
         deployment_advance(started["EnsembleID"])
         allocation = Allocation.objects.get(pk=started["AllocationID"])
-        assert world.started(allocation)
+        assert factories.started(allocation)
         allocation.refresh_from_db()
         return allocation
 
@@ -58,7 +58,7 @@ class Place:
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     # Whether somebody on this machine has the port that is asked for is not the test's business.
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()
+    node = factories.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
@@ -168,7 +168,7 @@ def test_stop_refuses_ended_and_ambiguous_containers_with_a_reason(place: Place)
         place.ask(place.alice, "stop", ExecutionID="web")
     assert first.execution_id in refused.value.hint
     assert second.execution_id in refused.value.hint
-    world.report_ended(first, "exit_code", 1)
+    factories.report_ended(first, "exit_code", 1)
     with pytest.raises(Refusal, match="does not run: it is failed"):
         place.ask(place.alice, "stop", ExecutionID=first.execution_id)
 
@@ -225,16 +225,18 @@ def test_container_name_is_derived_from_image_or_command() -> None:
 
 
 def test_one_of_several_allocations_is_stopped_alone(place: Place) -> None:
-    tree_of_two = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
-    deployment = world.submit_ensemble(place.node, place.alice, tree_of_two)
+    tree_of_two = factories.make_ensemble(
+        {name: factories.make_allocation("service") for name in ("one", "two")}
+    )
+    deployment = factories.submit_ensemble(place.node, place.alice, tree_of_two)
     deployment_advance(deployment.pk)
     one, two = deployment.allocations.order_by("name")
-    assert world.started(one)
+    assert factories.started(one)
     one.refresh_from_db()
     with pytest.raises(Refusal, match="is Provisioning") as refused:
         place.ask(place.alice, "stop", ExecutionID=one.execution_id)
     assert "Running" in refused.value.hint
-    assert world.started(two)
+    assert factories.started(two)
     deployment_advance(deployment.pk)
     assert place.ask(place.alice, "stop", ExecutionID=one.execution_id)["OK"]
     one.refresh_from_db()

@@ -16,12 +16,12 @@ from deployments.operations.hook import calls, redeploy
 from deployments.operations.hook.next_version import build_hook_change
 from deployments.storage.files.services import list_file_digests_in_use
 from node.notice.models import Notice
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.updates import run_until_settled
 from tests.support.git_server import run_git
-from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
-from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import run_until_settled
 
 pytestmark = pytest.mark.slow
 
@@ -166,8 +166,8 @@ def test_a_call_starts_a_sleeping_deployment(hooked: HookedDeployment) -> None:
 
 def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: HookedDeployment) -> None:
     scene = hooked.scene
-    task = world.make_ensemble({"web": hooked.tree()["allocations"]["web"] | {"type": "task"}})
-    scene.key = world.submit_ensemble(scene.node, scene.alice, task, max_runtime_s=90).pk
+    task = factories.make_ensemble({"web": hooked.tree()["allocations"]["web"] | {"type": "task"}})
+    scene.key = factories.submit_ensemble(scene.node, scene.alice, task, max_runtime_s=90).pk
     scene.work()
     assert scene.row.outcome == "completed"
     Hook.objects.all().delete()
@@ -210,7 +210,7 @@ def test_the_rate_limit_loses_no_push(hooked: HookedDeployment, monkeypatch: pyt
 
 def test_hook_is_transferred_to_the_replacing_deployment(hooked: HookedDeployment) -> None:
     scene, old = hooked.scene, hooked.scene.key
-    scene.key = world.submit_ensemble(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
+    scene.key = factories.submit_ensemble(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
     assert Hook.objects.get().deployment_id == old
     scene.work()
     deployment_advance(scene.key)

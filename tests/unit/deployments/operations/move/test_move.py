@@ -30,8 +30,8 @@ from node.backup.models import Snapshot
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
@@ -47,11 +47,11 @@ DATA = {"volume": [{"type": "local", "src": "data", "mount_destination": "/data"
 @pytest.fixture
 def here(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 def running(node: Node, given: dict[str, Any]) -> Deployment:
-    row = world.submit_ensemble(node, world.make_owner(), given)
+    row = factories.submit_ensemble(node, factories.make_owner(), given)
     run_until_settled(row)
     if any("volume" in one for one in given["allocations"].values()):
         Volume.objects.create(node=node, owner=row.owner, folder="f", name="data", mounted_at=timezone.now())
@@ -63,7 +63,7 @@ def shop(node: Node) -> Deployment:
 
 
 def another() -> Node:
-    node = world.make_node()
+    node = factories.make_node()
     Node.objects.filter(pk=node.pk).update(name="there")
     return Node.objects.get(pk=node.pk)
 
@@ -170,7 +170,7 @@ def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: N
 def test_move_is_undone_if_its_work_failed_meanwhile(here: Node) -> None:
     row, _ = running(here, make_service_ensemble(db=make_service(**DATA))), another()
     move(row)
-    world.report_ended(row.allocations.get(), "exit_code", 1)
+    factories.report_ended(row.allocations.get(), "exit_code", 1)
     run_until_settled(row)
     assert state(row) == ("Failed", "undone") and volumes() == {here}
     assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
@@ -184,7 +184,7 @@ def test_failed_move_copies_data_written_at_the_target_back(here: Node) -> None:
     deployment_advance(row.pk)
     run_worker_step(row)
     deployment_advance(row.pk)
-    world.report_ended(row.allocations.get(name="web"), "exit_code", 1)
+    factories.report_ended(row.allocations.get(name="web"), "exit_code", 1)
     run_until_settled(row)
     back = caught_up(row)
     assert (back.source.node, back.target, back.replace) == (there, here, True) and places(row) == {}
@@ -202,7 +202,7 @@ def test_a_move_whose_first_target_passes_the_data_on_leaves_only_the_last_copy(
     deployment_advance(row.pk)
     run_worker_step(row)
     # The rows are those after a loss of the target, and its return: the work and a copy are on a third machine.
-    last = world.make_node()
+    last = factories.make_node()
     onward = start_transfer(Volume.objects.get(node=there), last, update=row.updates.get())
     Transfer.objects.filter(pk=onward.pk).update(state=TransferState.FINISHING)
     copied()
@@ -308,7 +308,7 @@ def test_changing_peer_and_node_name_together_is_refused_until_volumes_are_moved
     row, there = shop(here), another()
     given = make_service_ensemble(db=make_service(**DATA), web=make_service(depends_on=["db"]))
     given["nodes"] = {"renamed": given["nodes"]["here"] | {"peer": there.peer_id}}
-    ensemble, text = world.parse_or_refuse(given)
+    ensemble, text = factories.parse_or_refuse(given)
     with pytest.raises(Refusal) as refused:
         build_version_change(row, row.owner, ensemble, source=text)
     assert refused.value.code == "volumes_left_behind"
@@ -319,7 +319,7 @@ def test_changing_peer_and_node_name_together_is_refused_until_volumes_are_moved
 def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> None:
     row = shop(here)
     run_until_settled(
-        world.submit_ensemble(here, row.owner, make_service_ensemble(backup=make_service(**DATA)))
+        factories.submit_ensemble(here, row.owner, make_service_ensemble(backup=make_service(**DATA)))
     )
     another()
     with pytest.raises(Refusal, match="mounts the volume data, too"):
@@ -346,7 +346,9 @@ def test_move_to_an_unknown_machine_is_refused_and_lists_known_ones(here: Node) 
 
 def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
     row = shop(here)
-    task = world.submit_ensemble(here, row.owner, world.make_ensemble({"job": world.make_allocation("task")}))
+    task = factories.submit_ensemble(
+        here, row.owner, factories.make_ensemble({"job": factories.make_allocation("task")})
+    )
     run_until_settled(task)
     there, now = another(), timezone.now()
     mark_node_draining(here, reason="", actor="", now=now, move=True)

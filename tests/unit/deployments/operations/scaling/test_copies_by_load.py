@@ -21,7 +21,15 @@ from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.capability.rules.preferences import GUEST_HOURS
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.updates import (
+    change_ensemble,
+    make_service,
+    make_service_ensemble,
+    run_until_settled,
+    run_worker_step,
+)
 from tests.unit.deployments.engine.conftest import check_predicted_facts
 from tests.unit.deployments.operations.sleep.test_sleep import (
     DATA,
@@ -30,15 +38,7 @@ from tests.unit.deployments.operations.sleep.test_sleep import (
     unmeasured,
     wake_deployment,
 )
-from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import (
-    change_ensemble,
-    make_service,
-    make_service_ensemble,
-    run_until_settled,
-    run_worker_step,
-)
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -244,7 +244,7 @@ def test_manual_scale_of_an_autoscaled_service_is_refused(site):
 
 
 def test_autoscale_settings_round_trip_and_are_not_sent_to_providers():
-    ensemble = world.parse_or_refuse(model(autoscale=BY_LOAD | {"min": 0}))[0]
+    ensemble = factories.parse_or_refuse(model(autoscale=BY_LOAD | {"min": 0}))[0]
     assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
     assert not extract_ensemble_part(ensemble, ["here"]).on_demand
 
@@ -266,4 +266,4 @@ def test_autoscale_settings_round_trip_and_are_not_sent_to_providers():
 )
 def test_invalid_autoscale_bounds_are_refused_with_a_reason(given, said):
     with pytest.raises(Refusal, match=said):
-        world.parse_or_refuse(given)
+        factories.parse_or_refuse(given)

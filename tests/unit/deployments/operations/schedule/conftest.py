@@ -14,7 +14,7 @@ from django.utils import timezone
 from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.operations.schedule.clock import advance_schedule
 from deployments.rules.states import UNFINISHED
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import Scene, make_service, scene  # noqa: F401
 
 # A Friday, two days before summer time begins in Europe.
@@ -23,7 +23,7 @@ BEGIN = datetime(2027, 3, 26, 12, 0, 30, tzinfo=UTC)
 
 def make_nightly_ensemble(image: str = "job:1", **root: Any) -> dict[str, Any]:
     """Return an ensemble of one task."""
-    return world.make_ensemble(
+    return factories.make_ensemble(
         {"job": make_service(image) | {"type": "task"}}, metadata={"name": "nightly"}, **root
     )
 

@@ -12,7 +12,7 @@ from deployments.models import Schedule
 from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.notice.models import Notice
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
 from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
 
@@ -116,7 +116,7 @@ def test_a_share_decides_who_sees_and_pauses_the_hours(office: ScheduleClock) ->
 
 def test_ensemble_part_sent_to_another_site_has_no_hours() -> None:
     assert not extract_ensemble_part(
-        world.parse_or_refuse(make_shop_ensemble() | OFFICE)[0], ["here"]
+        factories.parse_or_refuse(make_shop_ensemble() | OFFICE)[0], ["here"]
     ).timing.hours
 
 

@@ -9,7 +9,7 @@ from deployments.models import Schedule
 from deployments.storage.files.services import list_file_digests_in_use
 from deployments.storage.image.selectors import list_pending_images
 from node.models import Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
 from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 DELETE, LIST = "/dms/node/volume/delete", "/dms/node/volume/list"
 JOB = make_service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}
-TREE = world.make_ensemble({"job": JOB}, metadata={"name": "nightly"})
+TREE = factories.make_ensemble({"job": JOB}, metadata={"name": "nightly"})
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_uploads_of_a_schedule_are_kept(clock: ScheduleClock) -> None:
 
 def test_older_copy_of_a_scheduled_volume_can_be_deleted(clock: ScheduleClock, volume: Volume) -> None:
     clock.set(tree=TREE)
-    copy = Volume.objects.create(node=world.make_node(), owner=volume.owner, folder="f", name=volume.name)
+    copy = Volume.objects.create(node=factories.make_node(), owner=volume.owner, folder="f", name=volume.name)
     clock.scene.ask(DELETE, Name="shop_data", ID=copy.pk)
     assert list(Volume.objects.filter(delete_wanted=False)) == [volume]
 

@@ -12,7 +12,7 @@ from deployments.storage.image.retention import list_scheduled_images
 from dmsweb.accounts.services import set_user_active
 from node.models import Node
 from node.notice.models import Notice
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
 from tests.unit.deployments.operations.schedule.conftest import ScheduleClock, make_nightly_ensemble
 
@@ -45,7 +45,10 @@ def test_ensemble_with_a_schedule_is_refused_as_a_plain_deployment(clock: Schedu
         ({"When": "every 1s"}, "too often"),
         ({"TimeZone": "Mars"}, "not a time zone"),
         ({"Ensemble": make_shop_ensemble() | {"hours": "08:00-09:00"}}, "has `hours`"),
-        ({"Ensemble": world.make_ensemble({"a": make_service(environment=["A=${secret:NONE}"])})}, "NONE"),
+        (
+            {"Ensemble": factories.make_ensemble({"a": make_service(environment=["A=${secret:NONE}"])})},
+            "NONE",
+        ),
         ({"Ensemble": None}, "give Ensemble"),
     ],
 )
@@ -179,7 +182,7 @@ def test_an_agreed_price_holds_until_the_price_rises_or_the_limit_changes(clock:
 
 
 def test_run_waits_until_its_price_is_known(clock: ScheduleClock) -> None:
-    clock.scene.run(world.make_ensemble({"big": make_service(cores=2)}))
+    clock.scene.run(factories.make_ensemble({"big": make_service(cores=2)}))
     big = clock.scene.key
     clock.scene.ask("price/limit", Limit={"amount": "2", "currency": "EUR"})
     clock.set()

@@ -15,8 +15,8 @@ from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.sleep import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
 from node.models import Peer
+from tests.support.deployments.fake_provider import step_parts
 from tests.unit.deployments.needs.test_warnings import decline_command
-from tests.unit.deployments.played_site import step_parts
 from tests.unit.deployments.remote.test_changing_parts import pair, release
 
 __all__ = ["pair", "release"]

@@ -40,17 +40,17 @@ from node.actors.invocation import invoke
 from node.models import Node, Reservation
 from node.notice.models import Notice
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.sleeping import check_for_idleness, fall_asleep
-from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import (
+from tests.support.deployments import factories
+from tests.support.deployments.idle_time import check_for_idleness, fall_asleep
+from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
     run_worker_step,
 )
+from tests.unit.deployments.engine.conftest import check_predicted_facts
+from tests.unit.deployments.test_behaviors import site
 from workers.tasks.orchestrate import demand
 
 __all__ = ["check_predicted_facts", "site"]
@@ -71,7 +71,7 @@ def make_notebook(**services):
 
 
 def start_notebook(site, given=None, who=None, **asked):
-    row = world.submit_ensemble(site.node, who or site.alice, given or make_notebook(), **asked)
+    row = factories.submit_ensemble(site.node, who or site.alice, given or make_notebook(), **asked)
     run_until_settled(row)
     return row
 
@@ -120,7 +120,7 @@ def test_busy_or_unmeasured_deployment_never_sleeps(site, activity):
 
 
 def test_low_traffic_counts_as_activity_only_on_a_public_port():
-    spec = world.parse_or_refuse(make_notebook())[0].allocations["lab"]
+    spec = factories.parse_or_refuse(make_notebook())[0].allocations["lab"]
     assert [is_busy(spec, InstanceActivity(0, 300), cores=1, public=public) for public in (True, False)] == [
         True,
         False,
@@ -207,7 +207,7 @@ def test_redeployable_deployment_wakes_elsewhere_if_its_machine_is_full(site):
     given["nodes"]["here"]["failure_recovery"] = "redeploy"
     row = fall_asleep(start_notebook(site, given))
     start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
-    second = world.make_node()
+    second = factories.make_node()
     Node.objects.update(last_seen_at=timezone.now())
     run_until_settled(wake_deployment(row))
     assert (row.status, row.asleep_at, row.allocations.get().node) == ("Running", None, second)
@@ -223,7 +223,7 @@ def test_deployment_bound_to_its_machine_waits_with_its_container(site, volumes,
     before = row.allocations.get()
     other = start_notebook(site, make_service_ensemble(job=make_service(cores=1.5)), site.bob)
     if cores_elsewhere:
-        world.make_node(cpu_centicores=cores_elsewhere * 100)
+        factories.make_node(cpu_centicores=cores_elsewhere * 100)
         Node.objects.update(last_seen_at=timezone.now())
     assert (wake_deployment(row).status, row.instances.get().desired) == ("Preparing", "run")
     site.ask(site.bob, "shutdown", ID=other.pk)
@@ -243,7 +243,7 @@ def test_manually_stopped_service_stays_stopped_after_a_wake(site):
 
 def test_failed_task_stays_failed_after_a_wake(site):
     row = start_notebook(site, make_notebook(lab=make_service(), job=make_service() | {"type": "task"}))
-    world.report_ended(row.allocations.get(name="job"), "exit_code", 1)
+    factories.report_ended(row.allocations.get(name="job"), "exit_code", 1)
     run_until_settled(row)
     for _ in range(2):
         assert wake_deployment(fall_asleep(row)).status == "Running"
@@ -304,8 +304,8 @@ def test_sleeping_deployment_is_not_treated_as_ended(site):
     given = make_notebook(lab=make_service(volume=DATA))
     row = start_notebook(site, given)
     after = [After(name=row.pk, any_end=True)]
-    world.submit_ensemble(
-        site.node, site.alice, world.make_ensemble({"next": world.make_allocation()}), after=after
+    factories.submit_ensemble(
+        site.node, site.alice, factories.make_ensemble({"next": factories.make_allocation()}), after=after
     )
     fall_asleep(row)
     assert site.ask(site.alice, "prune", All=True)["Total"] == 0
@@ -332,7 +332,7 @@ def test_list_distinguishes_sleeping_from_stopped_deployments(site):
 
 def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
     old = fall_asleep(start_notebook(site))
-    new = world.submit_ensemble(site.node, site.alice, make_notebook(), replace_same=True)
+    new = factories.submit_ensemble(site.node, site.alice, make_notebook(), replace_same=True)
     old.refresh_from_db()
     assert old.sleeping
     with CaptureQueriesContext(connection):  # the plan cannot foresee that a predecessor has ended already
@@ -344,7 +344,7 @@ def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
 def test_deployment_wakes_while_its_successor_waits_and_only_one_writes(site):
     given = make_notebook(lab=make_service(volume=DATA))
     old = fall_asleep(start_notebook(site, given))
-    new = world.submit_ensemble(site.node, site.alice, given, replace_same=True)
+    new = factories.submit_ensemble(site.node, site.alice, given, replace_same=True)
     deployment_advance(new.pk)
     assert wake_deployment(old).status == "Running"
     run_worker_step(new)
@@ -399,18 +399,21 @@ def test_periodic_sweeps_make_no_extra_queries_for_sleeping_deployments(site):
 def test_operator_sets_default_and_maximum_idle_time_for_gpu_work(site, asked, hours):
     ask(site, "/dms/node/preferences/set", Preferences={"gpu_sleep_after": 1, "gpu_sleep_after_max": 8})
     given = make_service_ensemble(lab=make_service()) | ({"sleep_after": asked} if asked else {})
-    assert apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])[1] == []
+    assert apply_site_defaults(site.alice, factories.parse_or_refuse(given)[0])[1] == []
     given["allocations"]["lab"]["resources"]["gpus"] = [{}]
-    ensemble, notices = apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])
+    ensemble, notices = apply_site_defaults(site.alice, factories.parse_or_refuse(given)[0])
     assert (ensemble.sleep_after_s, bool(notices)) == (hours * 3_600, asked != "30m")
 
 
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (world.make_ensemble({"job": world.make_allocation()}, sleep_after="1h"), "only services sleep"),
         (
-            world.make_ensemble({"box": world.make_allocation("service")}, sleep_after="1h"),
+            factories.make_ensemble({"job": factories.make_allocation()}, sleep_after="1h"),
+            "only services sleep",
+        ),
+        (
+            factories.make_ensemble({"box": factories.make_allocation("service")}, sleep_after="1h"),
             "only containers keep",
         ),
         (make_notebook() | {"sleep_after": 30}, "alone means nanoseconds"),
@@ -418,7 +421,7 @@ def test_operator_sets_default_and_maximum_idle_time_for_gpu_work(site, asked, h
 )
 def test_ensemble_that_cannot_sleep_is_refused_with_a_reason(given, said):
     with pytest.raises(Refusal, match=f"sleep_after: .*{said}"):
-        world.parse_or_refuse(given)
+        factories.parse_or_refuse(given)
 
 
 def test_form_writes_sleep_after_into_the_ensemble_and_reads_it_back(site):

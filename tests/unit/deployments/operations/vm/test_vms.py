@@ -18,7 +18,7 @@ from dmsweb.client.files.scan import scan_into_bundle
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.storage.files.store import BundleStore
 
 
@@ -28,7 +28,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
 
 def test_vm_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {**node.executors, "vm": {"available": True}}
     node.save(update_fields=["executors"])
     alice, bob = (ensure_user_identity(create_user(name)) for name in ("alice", "bob"))
@@ -51,16 +51,16 @@ def test_vm_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPa
     assert (
         allocation.ports[0] | {"public": 20_022, "private": 22, "address": "127.0.0.1"} == allocation.ports[0]
     )
-    assert world.started(allocation)
+    assert factories.started(allocation)
     allocation.refresh_from_db()
 
     execution = {"type": "vm", "image": "/k/disk.raw"}
-    tree = world.make_ensemble(
-        {"server": world.make_allocation("service", executor="vm", execution=execution)}
+    tree = factories.make_ensemble(
+        {"server": factories.make_allocation("service", executor="vm", execution=execution)}
     )
-    of_ensemble = world.submit_ensemble(node, alice, tree)
+    of_ensemble = factories.submit_ensemble(node, alice, tree)
     deployment_advance(of_ensemble.pk)
-    assert world.started(Allocation.objects.get(deployment=of_ensemble))
+    assert factories.started(Allocation.objects.get(deployment=of_ensemble))
     listed = ask(node, alice, "list")
     assert (listed["Error"], listed["ExecutionType"]) == ("", "vm")
     item = next(one for one in listed["VMS"] if one["EnsembleID"] == started["EnsembleID"])
@@ -75,7 +75,7 @@ def test_vm_is_started_listed_and_stopped(db: None, monkeypatch: pytest.MonkeyPa
 
 
 def test_custom_vm_without_image_or_kernel_is_refused(db: None) -> None:
-    node, alice = world.make_node(), ensure_user_identity(create_user("alice"))
+    node, alice = factories.make_node(), ensure_user_identity(create_user("alice"))
     with pytest.raises(Refusal, match="needs `image`, or `kernel_image`"):
         ask(node, alice, "start/custom", Execution={"EngineSpec": {"type": "vm", "params": {}}})
 
@@ -84,7 +84,7 @@ def test_named_vm_image_is_available_to_all_users(
     db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
-    node = world.make_node()
+    node = factories.make_node()
     alice, bob = (ensure_user_identity(create_user(name)) for name in ("alice", "bob"))
     disk = tmp_path / "disk.raw"
     disk.write_bytes(b"disk" * 500_000)
@@ -105,14 +105,14 @@ def test_named_vm_image_is_available_to_all_users(
     }
     for name, file in names.items():
         execution = {"type": "vm", "image": name}
-        tree = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
-        params = world.submit_ensemble(node, bob, tree).ensemble["V1"]["allocations"]["a"]["execution"][
+        tree = factories.make_ensemble({"a": factories.make_allocation(executor="vm", execution=execution)})
+        params = factories.submit_ensemble(node, bob, tree).ensemble["V1"]["allocations"]["a"]["execution"][
             "params"
         ]
         assert (params["image"], params["files"]) == ("/files/image", [{"path": "/files/image"} | file])
     execution["image"] = "unknown"
     with pytest.raises(Refusal, match="this site has no image unknown"):
-        world.submit_ensemble(node, bob, tree)
+        factories.submit_ensemble(node, bob, tree)
 
     with pytest.raises(Refusal, match="alice has added the image"):
         ask(node, bob, "image/delete", Name="tiny")

@@ -16,7 +16,7 @@ from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
 from dmsweb.accounts.services import create_user
 from node.models import Peer
-from tests.unit.deployments.played_site import CHANGING, FakeProvider
+from tests.support.deployments.fake_provider import CHANGING, FakeProvider
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"

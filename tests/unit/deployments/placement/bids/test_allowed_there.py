@@ -15,8 +15,8 @@ from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.models import Allowance
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
 
 pytestmark = pytest.mark.django_db
 
@@ -28,31 +28,31 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def privileged() -> dict[str, Any]:
     execution = {"type": "docker", "image": "x:1", "privileged": True}
-    return world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
+    return factories.make_ensemble({"one": factories.make_allocation(executor="docker", execution=execution)})
 
 
 def on_the_host() -> dict[str, Any]:
     volumes = [{"type": "local", "src": "/etc", "mountpoint": "/data"}]
-    return world.make_ensemble({"one": world.make_allocation(volumes=volumes)})
+    return factories.make_ensemble({"one": factories.make_allocation(volumes=volumes)})
 
 
 def test_node_with_the_allowance_takes_work_that_the_host_would_refuse() -> None:
-    host, other = world.make_node(), world.make_node()
+    host, other = factories.make_node(), factories.make_node()
     Allowance.objects.create(node=other, allowance="privileged")
-    deployment = world.submit_ensemble(host, world.make_owner(), privileged())
+    deployment = factories.submit_ensemble(host, factories.make_owner(), privileged())
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert deployment.allocations.get().node == other
 
 
 def test_disallowed_work_is_refused_at_once_if_no_other_node_could_take_it() -> None:
     with pytest.raises(Refusal) as refused:
-        world.submit_ensemble(world.make_node(), world.make_owner(), privileged())
+        factories.submit_ensemble(factories.make_node(), factories.make_owner(), privileged())
     assert refused.value.code == "confinement"
 
 
 @pytest.mark.parametrize(("tree", "name"), [(privileged, "privileged"), (on_the_host, "host_paths")])
 def test_bid_refusal_tells_another_site_which_allowance_is_missing(tree: Any, name: str) -> None:
-    node, other = world.make_node(), world.make_owner("orchestrator")
+    node, other = factories.make_node(), factories.make_owner("orchestrator")
     ensemble, _ = parse_or_refuse(tree())
     for number, allowed in enumerate(([], [name]), 1):
         for item in allowed:

@@ -16,8 +16,8 @@ from deployments.rules import states
 from node.machine.services.hardware import record_usage_sample
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.node.machines import CARD, FACTS, FixedProbe
+from tests.support.deployments import factories
+from tests.support.node.hardware import CARD, FACTS, FixedProbe
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
@@ -31,25 +31,25 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
 def owner() -> Identity:
-    return world.make_owner()
+    return factories.make_owner()
 
 
 def other_machine(cores: int) -> Node:
     """Another node of this site."""
-    made = world.make_node(cpu_centicores=cores * 100)
+    made = factories.make_node(cpu_centicores=cores * 100)
     Node.objects.filter(pk=made.pk).update(created_at=timezone.now() + timedelta(seconds=1))
     return made
 
 
 def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: Node, owner: Identity) -> None:
     other = other_machine(2)
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service"), "two": world.make_allocation("service")}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service"), "two": factories.make_allocation("service")}
     )
     for item in tree["allocations"].values():
         item["resources"] = {"cpu": {"cores": 1.5}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
@@ -57,10 +57,10 @@ def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: No
     planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert planned.placeable
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}
-    made = world.submit_ensemble(node, owner, tree)
+    made = factories.submit_ensemble(node, owner, tree)
     deployment_advance(made.pk)
     assert {row.node for row in made.allocations.all()} == {node, other}
-    third = world.submit_ensemble(node, owner, tree)
+    third = factories.submit_ensemble(node, owner, tree)
     deployment_advance(third.pk)
     third.refresh_from_db()
     assert third.status == states.FAILED
@@ -69,8 +69,11 @@ def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: No
 def test_two_nodes_that_want_the_same_port_go_to_two_machines(node: Node, owner: Identity) -> None:
     other = other_machine(2)
     docker: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service", **docker), "two": world.make_allocation("service", **docker)}
+    tree = factories.make_ensemble(
+        {
+            "one": factories.make_allocation("service", **docker),
+            "two": factories.make_allocation("service", **docker),
+        }
     )
     tree["nodes"] = {
         name: {
@@ -79,7 +82,7 @@ def test_two_nodes_that_want_the_same_port_go_to_two_machines(node: Node, owner:
         }
         for name, its in (("a", "one"), ("b", "two"))
     }
-    made = world.submit_ensemble(node, owner, tree)
+    made = factories.submit_ensemble(node, owner, tree)
     deployment_advance(made.pk)
     made.refresh_from_db()
     assert {row.node for row in made.allocations.all()} == {node, other}, made.reasons
@@ -91,7 +94,7 @@ def gpu_nodes(*names: str, **gpu: Any) -> dict[str, Any]:
     }  # fmt: skip
     return {
         "allocations": {
-            name: world.make_allocation("service", resources=resources, **DOCKER) for name in names
+            name: factories.make_allocation("service", resources=resources, **DOCKER) for name in names
         },
         "nodes": {f"on-{name}": {"allocations": [name]} for name in names},
     }
@@ -113,7 +116,7 @@ def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(
     tree = gpu_nodes("a", "b")
     planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}, planned.reasons
-    made = world.submit_ensemble(node, owner, tree)
+    made = factories.submit_ensemble(node, owner, tree)
     assert deployment_advance(made.pk) == states.PROVISIONING
     assert {row.node for row in made.allocations.all()} == {node, other}
     lost = Bid.objects.filter(verdict=Bid.Verdict.LOST).values_list("why", flat=True)
@@ -127,7 +130,7 @@ def test_three_nodes_with_gpus_do_not_go_to_two_machines_with_one_each(
     node: Node, owner: Identity, monkeypatch
 ) -> None:
     give_one_gpu_each(monkeypatch, node, other_machine(2))
-    made = world.submit_ensemble(node, owner, gpu_nodes("a", "b", "c"))
+    made = factories.submit_ensemble(node, owner, gpu_nodes("a", "b", "c"))
     assert deployment_advance(made.pk) == states.FAILED
     made.refresh_from_db()
     assert {reason["check"] for reason in made.reasons} == {"gpus"}

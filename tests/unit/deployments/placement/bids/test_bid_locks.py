@@ -20,9 +20,9 @@ from deployments.remote.services.received_requests import respond_to_bid_request
 from node.machine.services.ledger import delete_expired_reservations, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import commit
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_orchestrator import commit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FIRST, SECOND, THIRD = "ab" * 32, "cd" * 32, "ef" * 32
@@ -36,7 +36,7 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def node() -> Node:
-    made = world.make_node()
+    made = factories.make_node()
     Node.objects.filter(pk=made.pk).update(preferences={"lock_bids": 30.0})
     made.refresh_from_db()
     return made
@@ -53,9 +53,9 @@ def other() -> Identity:
 def large(node: Node) -> dict[str, Any]:
     """An ensemble that takes all cores but a half."""
     cores = ledger(node).onboarded.cpu_centicores / 100 - 0.5
-    root = world.make_ensemble(
+    root = factories.make_ensemble(
         {
-            "one": world.make_allocation(
+            "one": factories.make_allocation(
                 "service", executor="docker", execution={"type": "docker", "image": "web:1"}
             )
         }

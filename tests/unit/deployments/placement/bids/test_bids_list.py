@@ -9,7 +9,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from node.actors.invocation import invoke
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
@@ -18,7 +18,9 @@ pytestmark = pytest.mark.django_db
 
 def test_bid_request_is_found_by_number_or_by_id(site: BehaviorSite) -> None:
     deployment_advance(
-        world.submit_ensemble(site.node, site.alice, world.make_ensemble({"one": world.make_allocation()})).pk
+        factories.submit_ensemble(
+            site.node, site.alice, factories.make_ensemble({"one": factories.make_allocation()})
+        ).pk
     )
 
     def ask(what: str, **payload: Any) -> dict[str, Any]:

@@ -10,14 +10,14 @@ from capabilities.key.rules.keys import PrivateKey
 from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services import rounds
 from node.models import Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.world import parse_or_refuse
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
 
 
 def requested(**execution: object) -> RequestedEnsemble:
-    allocation = world.make_allocation("service")
+    allocation = factories.make_allocation("service")
     allocation["execution"] |= execution
-    return RequestedEnsemble.from_ensemble(parse_or_refuse(world.make_ensemble({"one": allocation}))[0])
+    return RequestedEnsemble.from_ensemble(parse_or_refuse(factories.make_ensemble({"one": allocation}))[0])
 
 
 def site(version: str, *, greeted: bool = True) -> Peer:
@@ -29,7 +29,7 @@ def site(version: str, *, greeted: bool = True) -> Peer:
 
 @pytest.mark.django_db
 def test_site_is_asked_only_for_features_that_its_release_supports(monkeypatch: pytest.MonkeyPatch) -> None:
-    world.make_node()
+    factories.make_node()
     monkeypatch.setattr(rounds, "has_portable_delegation", lambda *_: True)
     old, present, new = site(""), site("0.2.0"), site("", greeted=False)
     every = {old.did, present.did, new.did}

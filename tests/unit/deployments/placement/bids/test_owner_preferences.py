@@ -7,7 +7,7 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan.services import plan_placement
-from tests.unit.deployments.world import (
+from tests.support.deployments.factories import (
     make_allocation,
     make_ensemble,
     make_node,

@@ -15,8 +15,8 @@ from deployments.placement.bids.services.bidding import offers
 from deployments.spec.ensemble import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
 from node.models import Node
+from tests.support.deployments import factories
 from tests.support.reports import report_started
-from tests.unit.deployments import world
 
 APP = {"type": "docker", "image": "app"}
 STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
@@ -24,8 +24,8 @@ STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
 
 def requested(platform: str) -> RequestedEnsemble:
     execution: dict[str, Any] = {"type": "docker", "image": "app", "platform": platform}
-    tree = world.make_ensemble(
-        {"web": world.make_allocation("service", executor="docker", execution=execution)}
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation("service", executor="docker", execution=execution)}
     )
     return RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble())
 
@@ -44,14 +44,14 @@ def requested(platform: str) -> RequestedEnsemble:
 def test_node_declines_an_image_for_an_unsupported_platform(
     platform: str, known: list[str] | None, declines: bool
 ) -> None:
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {"docker": {"available": True, "platforms": known}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     asked = requested(platform)
     # Another site reads the same from the message.
     heard = RequestedNode.parse(asked.nodes[0].document())
     assert [name for name, _ in heard.platforms] == [platform]
-    (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+    (reasons,) = offers(node, asked, None, owner=factories.make_owner()).values()
     assert [reason["check"] for reason in reasons] == (["platform"] if declines else [])
     if declines:
         assert reasons[0]["path"] == "allocations.web.execution.platform"
@@ -74,14 +74,14 @@ def test_node_declines_an_image_for_an_unsupported_platform(
 def test_node_declines_features_that_its_engine_lacks(
     podman: bool, members: dict[str, Any], path: str, hint: str
 ) -> None:
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {"docker": {"available": True, "cannot": list(EngineTraits(podman=podman).limitations)}}
-    tree = world.make_ensemble(
-        {"web": world.make_allocation("service", executor="docker", execution=APP) | members}
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation("service", executor="docker", execution=APP) | members}
     )
     own, owner = (
         RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble()),
-        world.make_owner(),
+        factories.make_owner(),
     )
     assert [place for _, place in own.nodes[0].abilities] == [f"allocations.web.{path}"]
     for asked in (own, RequestedEnsemble.parse(own.document("id", 1))):
@@ -92,55 +92,57 @@ def test_node_declines_features_that_its_engine_lacks(
 @pytest.mark.django_db
 @pytest.mark.parametrize("works", [True, False])
 def test_vm_can_require_kvm(works: bool) -> None:
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["kvm"] if works else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "kvm": True}
-    ensemble = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
+    ensemble = factories.make_ensemble({"a": factories.make_allocation(executor="vm", execution=execution)})
     asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert RequestedNode.parse(asked.nodes[0].document()).platforms[0][0] == "kvm"
-    owner = world.make_owner()
+    owner = factories.make_owner()
     (reasons,) = offers(node, asked, None, owner=owner).values()
     assert [reason["path"] for reason in reasons] == ([] if works else ["allocations.a.execution.kvm"])
     if not works:
         del execution["kvm"]
-    deployment_advance(world.submit_ensemble(node, owner, ensemble).pk)
+    deployment_advance(factories.submit_ensemble(node, owner, ensemble).pk)
     assert Bid.objects.get().bid["Terms"]["Guests"] == ("kvm" if works else "emulated")
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("there", [True, False])
 def test_vm_can_require_uefi(there: bool) -> None:
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["uefi"] if there else []}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "uefi": True}
-    ensemble = world.make_ensemble({"a": world.make_allocation(executor="vm", execution=execution)})
+    ensemble = factories.make_ensemble({"a": factories.make_allocation(executor="vm", execution=execution)})
     asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
-    (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+    (reasons,) = offers(node, asked, None, owner=factories.make_owner()).values()
     assert ["apt install ovmf" in reason["hint"] for reason in reasons] == ([] if there else [True])
 
 
 @pytest.mark.django_db
 def test_vm_on_a_node_without_docker_cannot_publish_ports() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["alone"]}}
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
-    tree = world.make_ensemble(
-        {"a": world.make_allocation(executor="vm", execution={"type": "vm", "image": "/a/disk"})}
+    tree = factories.make_ensemble(
+        {"a": factories.make_allocation(executor="vm", execution={"type": "vm", "image": "/a/disk"})}
     )
     for ports, checks in (([], []), ([{"public": 0, "private": 22, "allocation": "a"}], ["port"])):
         tree["nodes"]["here"]["ports"] = ports
         asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble())
-        (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+        (reasons,) = offers(node, asked, None, owner=factories.make_owner()).values()
         assert [reason["check"] for reason in reasons] == checks
 
 
 @pytest.mark.django_db
 def test_limits_the_node_could_not_apply_are_noted_on_the_allocation() -> None:
-    deployment = world.submit_ensemble(
-        world.make_node(), world.make_owner(), world.make_ensemble({"a": world.make_allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"a": factories.make_allocation()}),
     )
     deployment_advance(deployment.pk)
     rows = Allocation.objects.select_related("deployment", "owner", "node__identity")

@@ -37,10 +37,10 @@ from node.machine.services import ledger
 from node.models import Node, Peer, Reservation, Volume
 from node.outside import OUTSIDE
 from node.volume.person_keys import derive_person_key
-from tests.unit.deployments import played_site, world
-from tests.unit.deployments.played_orchestrator import commit
-from tests.unit.deployments.played_site import FakeProvider
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments import factories, fake_provider
+from tests.support.deployments.fake_orchestrator import commit
+from tests.support.deployments.fake_provider import FakeProvider
+from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 OLD, NEW = "ab" * 32, "cd" * 32
@@ -50,21 +50,21 @@ ALICE, BOB = "a" * 16, "b" * 16
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
 def owner(node: Node) -> Identity:
-    return world.make_owner()
+    return factories.make_owner()
 
 
 def tree(cores: float, *public: int, **root: Any) -> dict[str, Any]:
     """Return an ensemble of one service. The node has two cores."""
-    service = world.make_allocation(
+    service = factories.make_allocation(
         "service", executor="docker", execution={"type": "docker", "image": "web"}
     )
     service["resources"]["cpu"] = {"cores": cores}
-    made = world.make_ensemble({"web": service}, **root)
+    made = factories.make_ensemble({"web": service}, **root)
     ports = [
         {"public": port, "private": 80 + number, "allocation": "web"} for number, port in enumerate(public)
     ]
@@ -75,7 +75,7 @@ def tree(cores: float, *public: int, **root: Any) -> dict[str, Any]:
 def deployed(
     node: Node, owner: Identity, given: dict[str, Any], *after: Deployment, **asked: Any
 ) -> Deployment:
-    row = world.submit_ensemble(node, owner, given, **asked)
+    row = factories.submit_ensemble(node, owner, given, **asked)
     Deployment.objects.filter(pk=row.pk).update(predecessors=[one.pk for one in after])
     deployment_advance(row.pk)
     row.refresh_from_db()
@@ -84,7 +84,7 @@ def deployed(
 
 def running(node: Node, owner: Identity, given: dict[str, Any], **asked: Any) -> Deployment:
     row = deployed(node, owner, given, **asked)
-    assert world.started(row.allocations.get())
+    assert factories.started(row.allocations.get())
     return row
 
 
@@ -131,7 +131,7 @@ def test_predecessor_usage_comes_from_its_newest_sample(node: Node, owner: Ident
 
 def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1))
-    new = world.submit_ensemble(node, owner, tree(1.5))
+    new = factories.submit_ensemble(node, owner, tree(1.5))
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk])
     set_quota(owner, {"cpu_centicores": 150, "deployments": 1})
     deployment_advance(new.pk)
@@ -144,7 +144,7 @@ def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, ow
 
 def test_successor_skips_the_queue_for_the_capacity_of_its_predecessor(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1.5, 20_000))
-    first = deployed(node, world.make_owner("bob"), tree(2, 20_000), queue=True)
+    first = deployed(node, factories.make_owner("bob"), tree(2, 20_000), queue=True)
     Deployment.objects.filter(pk=first.pk).update(queued_at=timezone.now() - timedelta(days=1))
     assert deployed(node, owner, tree(2), old, queue=True).queued_at is not None
     assert deployed(node, owner, tree(1.5, 20_000), old, queue=True).allocations.exists()
@@ -171,7 +171,7 @@ def test_a_successor_goes_to_the_unnamed_volumes_of_its_predecessor(node: Node, 
     old = running(node, owner, tree(1))
     place = {"deployment_name": old.name, "allocation_name": "web", "destination": "/data"}
     Volume.objects.create(node=node, owner=owner, name="data", deployment_key=old.pk, **place)
-    config = world.parse_or_refuse(tree(1))[0]
+    config = factories.parse_or_refuse(tree(1))[0]
     assert locate_volume_homes(owner, config, old.name, NEW)["here"].home is None
     assert locate_volume_homes(owner, config, old.name, NEW, [old.pk])["here"].home == node
 
@@ -182,7 +182,8 @@ def site(name: str) -> Identity:
 
 def gets_bid(asker: Identity, key: str, **members: Any) -> bool:
     document = (
-        RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree(2, 20_000))[0]).document(key, 1) | members
+        RequestedEnsemble.from_ensemble(factories.parse_or_refuse(tree(2, 20_000))[0]).document(key, 1)
+        | members
     )
     [answer] = respond_to_bid_request(
         asker, BidRequestMessage.model_validate(document).wire(), timezone.now()
@@ -220,8 +221,8 @@ def test_job_without_a_person_key_lends_to_any_job_of_its_site(node: Node) -> No
 def test_predecessors_are_sent_only_to_sites_that_run_them_and_support_the_field(
     here: LocalSite, there: FakeProvider
 ) -> None:
-    old = played_site.start_remote_deployment(here, there)
-    new = played_site.submit_deployment(here)
+    old = fake_provider.start_remote_deployment(here, there)
+    new = fake_provider.submit_deployment(here)
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk, NEW])
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
     peer.version = "0.3.0"

@@ -23,8 +23,9 @@ from deployments.remote.services.provider_messages import receive_site_bids
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding, Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
+from tests.support.deployments.fake_provider import (
     CHANGING,
     WHOLE,
     FakeProvider,
@@ -33,9 +34,8 @@ from tests.unit.deployments.played_site import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.deployments.world import parse_or_refuse
-from tests.unit.node.doorway import LocalSite
-from tests.unit.node.other_site import FakeSite
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -44,7 +44,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 def offer_own_capacity(here: LocalSite) -> None:
     """Let this site have room of its own."""
     Onboarding.objects.create(
-        node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
+        node=here.node, cpu_centicores=100, ram_bytes=factories.GIB, disk_bytes=10 * factories.GIB
     )
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
 
@@ -130,10 +130,10 @@ def test_deployment_that_lost_a_race_for_capacity_asks_that_site_again_later(
 ) -> None:
     there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
     tree = {
-        "allocations": {"one": world.make_allocation("service")},
+        "allocations": {"one": factories.make_allocation("service")},
         "nodes": {"n": {"allocations": ["one"]}},
     }
-    deployment = world.submit_ensemble(here.node, here.root, tree, queue=True)
+    deployment = factories.submit_ensemble(here.node, here.root, tree, queue=True)
     deployment_advance(deployment.pk)
     collect_bids(deployment)
     step_parts(deployment)
@@ -167,7 +167,7 @@ def test_unmeasured_edge_constraint_is_not_satisfied(
 def make_two_site_ensemble(here: LocalSite, there: FakeProvider, asked: dict[str, int]) -> dict[str, Any]:
     """Return an ensemble whose two nodes are on two sites, with an edge between them."""
     return {
-        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
+        "allocations": {name: factories.make_allocation("service") for name in ("one", "two")},
         "nodes": {
             "n": {"allocations": ["one"], "peer": here.node.peer_id},
             "m": {"allocations": ["two"], "peer": there.peer_id},
@@ -199,7 +199,7 @@ def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
     deployment = submit_deployment(here, **make_two_site_ensemble(here, there, {"rtt": 50}))
     collect_bids(deployment)
     step_parts(deployment)
-    world.started(Allocation.objects.get(name="one"))
+    factories.started(Allocation.objects.get(name="one"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     # As if its machine had been lost.
     write_off_allocations(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
@@ -212,7 +212,7 @@ def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
 def test_with_many_sites_only_links_between_the_cheapest_are_measured(asked: dict[str, int]) -> None:
     tree = {
-        "allocations": {name: world.make_allocation("service") for name in ("one", "two")},
+        "allocations": {name: factories.make_allocation("service") for name in ("one", "two")},
         "nodes": {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}},
         "edges": [{"S": "n", "T": "m"} | asked],
     }

@@ -20,7 +20,7 @@ from deployments.placement.services.choice import to_priced_bids
 from deployments.spec.ensemble.parse import parse_ensemble
 from node.models import Node, Onboarding, UsageSample, Volume
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 COUNT = NUMBERS.bid_all_nodes_max + 4
@@ -29,7 +29,7 @@ SERIES = f"{ARRAY_SERIES_PREFIX}sweep"
 
 @pytest.fixture
 def nodes(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
-    made = [world.make_node() for _ in range(COUNT)]
+    made = [factories.make_node() for _ in range(COUNT)]
     monkeypatch.setattr(OUTSIDE, "probe", None)
     monkeypatch.setenv("DMS_NODE_ID", str(made[0].pk))
     Node.objects.update(last_seen_at=timezone.now())
@@ -37,11 +37,11 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
 
 
 def placed(nodes: list[Node], *, cores: float = 1, **more: str) -> Deployment:
-    tree = world.make_ensemble({"one": world.make_allocation("service")})
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")})
     tree["allocations"]["one"]["resources"]["cpu"]["cores"] = cores
     tree["nodes"]["here"] |= more
-    deployment = world.submit_ensemble(
-        nodes[0], world.make_owner(f"person{Deployment.objects.count()}"), tree
+    deployment = factories.submit_ensemble(
+        nodes[0], factories.make_owner(f"person{Deployment.objects.count()}"), tree
     )
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
@@ -54,9 +54,9 @@ def test_two_nodes_bid_and_the_work_spreads_over_the_idle_ones(nodes: list[Node]
 
 
 def submit_tasks(nodes: list[Node], count: int, cores: float = 0.5, series: str = "") -> list[str]:
-    owner, tree = world.make_owner(), world.make_ensemble({"one": world.make_allocation()})
+    owner, tree = factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})
     tree["allocations"]["one"]["resources"]["cpu"]["cores"] = cores
-    return [world.submit_ensemble(nodes[0], owner, tree, series=series).pk for _ in range(count)]
+    return [factories.submit_ensemble(nodes[0], owner, tree, series=series).pk for _ in range(count)]
 
 
 def test_a_batch_spreads_over_the_idle_nodes_and_reads_them_together(nodes: list[Node]) -> None:
@@ -139,7 +139,7 @@ def test_unplaced_deployment_has_a_refusal_from_every_node(nodes: list[Node]) ->
 
 
 def test_all_nodes_are_asked_when_the_other_ensemble_nodes_are_already_placed(nodes):
-    tree = world.make_ensemble({name: world.make_allocation("service") for name in ("one", "two")})
+    tree = factories.make_ensemble({name: factories.make_allocation("service") for name in ("one", "two")})
     tree["nodes"] = {name: {"allocations": [name]} for name in ("one", "two")}
     ensemble = parse_ensemble(json.dumps(tree)).ensemble
     assert compute_bid_limit(RequestedEnsemble.from_ensemble(ensemble, ["two"]), nodes) is None

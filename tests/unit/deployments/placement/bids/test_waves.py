@@ -26,10 +26,10 @@ from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.services import host
+from tests.support.deployments import factories
+from tests.support.deployments.factories import parse_or_refuse
 from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
-from tests.unit.deployments import world
-from tests.unit.deployments.world import parse_or_refuse
 from workers.remote import bids
 from workers.remote.bids import collect_remote_bids
 
@@ -38,11 +38,11 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def request_row() -> BidRequest:
-    node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit_ensemble(
-        node, owner, world.make_ensemble({"one": world.make_allocation("service")})
+    node, owner = factories.make_node(), factories.make_owner()
+    deployment = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"one": factories.make_allocation("service")})
     )
-    ensemble, _ = parse_or_refuse(world.make_ensemble({"one": world.make_allocation("service")}))
+    ensemble, _ = parse_or_refuse(factories.make_ensemble({"one": factories.make_allocation("service")}))
     now = timezone.now()
     return BidRequest.objects.create(
         deployment=deployment,
@@ -186,8 +186,8 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
     lender.version = "0.3.0"
     for peer in peers[: NUMBERS.bids_wanted]:
         bid(request_row, peer)
-    old = world.submit_ensemble(
-        successor.orchestrator, successor.owner, world.make_ensemble({"one": world.make_allocation()})
+    old = factories.submit_ensemble(
+        successor.orchestrator, successor.owner, factories.make_ensemble({"one": factories.make_allocation()})
     )
     create_instance_row(old, Node.known.get(site=lender.did), "here.one")
     successor.predecessors = [old.pk]

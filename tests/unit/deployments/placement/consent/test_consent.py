@@ -21,8 +21,8 @@ from deployments.placement.queue.services import queue
 from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Peer
-from tests.unit.deployments import world
-from tests.unit.deployments.played_site import (
+from tests.support.deployments import factories
+from tests.support.deployments.fake_provider import (
     CHANGING,
     FakeProvider,
     again,
@@ -31,7 +31,7 @@ from tests.unit.deployments.played_site import (
     offer_capacity,
     step_parts,
 )
-from tests.unit.node.doorway import LocalSite
+from tests.support.node.messaging import LocalSite
 from workers.remote.bids import request_bids_from_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -49,7 +49,7 @@ def priced(there: FakeProvider) -> None:
 
 def tree(cores: float = 0.5, **node: Any) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
-    allocations = {"one": world.make_allocation("service", resources=resources)}
+    allocations = {"one": factories.make_allocation("service", resources=resources)}
     return {"allocations": allocations, "nodes": {"n": {"allocations": ["one"], **node}}}
 
 
@@ -72,7 +72,7 @@ def placed(key: str) -> Deployment:
 def running_here(here: LocalSite, source: str = "web", **node: Any) -> Deployment:
     offer_capacity(here)
     deployment = placed(ask(here, "new", source, Ensemble=tree(**node))["EnsembleID"])
-    world.started(deployment.allocations.get(node=here.node))
+    factories.started(deployment.allocations.get(node=here.node))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.RUNNING
     return deployment
@@ -109,7 +109,9 @@ def test_unaccepted_site_does_not_win_despite_a_lower_price(here: LocalSite, the
 
 
 def test_queued_work_waits_until_its_owner_accepts_the_site(here: LocalSite, there: FakeProvider) -> None:
-    deployment = world.submit_ensemble(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+    deployment = factories.submit_ensemble(
+        here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED
+    )
     assert placed(deployment.pk).queued_at is not None
     assert "has not accepted that site" in again(deployment).reason
     assert list_sites_awaiting_consent(deployment) == list_unaccepted_bidders(here.root) == question(there)
@@ -122,12 +124,14 @@ def test_queued_work_waits_until_its_owner_accepts_the_site(here: LocalSite, the
 def test_accepting_a_site_triggers_one_rebid_and_keeps_existing_bids(
     here: LocalSite, there: FakeProvider
 ) -> None:
-    deployment = world.submit_ensemble(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+    deployment = factories.submit_ensemble(
+        here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED
+    )
     first = placed(deployment.pk).bid_requests.get()
     bids = set(first.bids.all())
     assert bids and queue.list_due_for_rebid(first.created_at) == []
     assert placed(deployment.pk).attempt == first.round
-    third = Peer.objects.create(did=world.make_owner().did, name="third", via="hello")
+    third = Peer.objects.create(did=factories.make_owner().did, name="third", via="hello")
     ask(here, "consent/accept", Site="third")
     third.delete()
     assert set(Bid.objects.all()) == bids
@@ -184,8 +188,10 @@ def test_team_secret_restricts_work_to_own_machines(here: LocalSite) -> None:
     OwnMachinesRule.objects.create(team=team)
     ask(here, "secret/set", Name="key", Secret="value", Team="lab/x")
     execution = {"type": "docker", "image": "x:1", "environment": ["KEY=${secret:key}"]}
-    secret = world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
-    using, plain = (world.parse_or_refuse(one)[0] for one in (secret, tree()))
+    secret = factories.make_ensemble(
+        {"one": factories.make_allocation(executor="docker", execution=execution)}
+    )
+    using, plain = (factories.parse_or_refuse(one)[0] for one in (secret, tree()))
     assert "lab/x" in resolve_allowed_sites(here.root, Machines.ANY, None, using).own_only
     assert not resolve_allowed_sites(here.root, Machines.ANY, None, plain).own_only
 

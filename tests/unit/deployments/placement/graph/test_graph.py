@@ -13,7 +13,7 @@ from deployments.placement.graph.selectors import build_providers_graph
 from node.actors.invocation import invoke
 from node.graph.rules import Edge, Graph, Vertex
 from node.models import Peer
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.test_behaviors import BehaviorSite, site
 
 __all__ = ["site"]
@@ -50,12 +50,12 @@ def test_reverse_measurement_keeps_the_forward_bandwidth() -> None:
 
 @pytest.mark.django_db
 def test_graph_behavior_shows_where_each_ensemble_node_runs(site: BehaviorSite) -> None:
-    tree = world.make_ensemble(
-        {"one": world.make_allocation("service"), "two": world.make_allocation("service")}
+    tree = factories.make_ensemble(
+        {"one": factories.make_allocation("service"), "two": factories.make_allocation("service")}
     )
     tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
     tree["edges"] = [{"edges": ["a", "b"], "rtt": 50}]
-    pk = world.submit_ensemble(site.node, site.alice, tree).pk
+    pk = factories.submit_ensemble(site.node, site.alice, tree).pk
     BidRequest.objects.update(decided=True)
     deployment_advance(pk)
     Peer.objects.create(did=SITE, name="there", rtt_ms=12)

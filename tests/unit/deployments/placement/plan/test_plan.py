@@ -29,11 +29,11 @@ from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
 from tests.support.examples import count_examples
+from tests.support.node.fake_site import FakeSite
 from tests.support.reports import report_prepared
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
-from tests.unit.node.other_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
@@ -51,7 +51,7 @@ def rows() -> dict[str, list[Any]]:
 
 def sized(cores: float, ram: int = GIB, disk: int = GIB, **more: Any) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": f"{ram}B"}, "disk": {"size": f"{disk}B"}}
-    return world.make_allocation("service", resources=resources, **more)
+    return factories.make_allocation("service", resources=resources, **more)
 
 
 def ask(node: Node, who: Identity, tree: dict[str, Any], **more: Any) -> dict[str, Any]:
@@ -75,7 +75,7 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def alice(node: Node) -> Identity:
 
 
 def test_placeable_plan_lists_machine_and_ports_and_changes_nothing(node, alice) -> None:
-    tree = world.make_ensemble({"web": sized(0.5, **DOCKER), "db": sized(1, **DOCKER)})
+    tree = factories.make_ensemble({"web": sized(0.5, **DOCKER), "db": sized(1, **DOCKER)})
     tree["nodes"]["here"]["ports"] = [
         {"public": 20_000, "private": 80, "allocation": "web"},
         {"public": 0, "private": 81, "allocation": "db"},
@@ -104,7 +104,7 @@ def test_placeable_plan_lists_machine_and_ports_and_changes_nothing(node, alice)
 
 def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
     PortReservation.objects.create(node=node, port=20_000, allocation_id="other")
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {"big": sized(64, 900 * GIB, executor="docker", execution={"type": "docker", "image": "x"})}
     )
     tree["nodes"]["here"]["ports"] = [{"public": 20_000, "private": 80, "allocation": "big"}]
@@ -123,7 +123,7 @@ def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
 
 
 def test_plan_reports_machines_that_are_not_onboarded_or_are_excluded(node, alice) -> None:
-    tree = world.make_ensemble({"one": sized(0.1)}, exclude_peers=[node.peer_id])
+    tree = factories.make_ensemble({"one": sized(0.1)}, exclude_peers=[node.peer_id])
     tree["nodes"]["here"]["location"] = {"reject": [{"continent": "Europe"}]}
     Node.objects.filter(pk=node.pk).update(location={"continent": "Europe"})
     node.refresh_from_db()
@@ -135,12 +135,12 @@ def test_plan_reports_machines_that_are_not_onboarded_or_are_excluded(node, alic
 
 def test_forbidden_ensemble_is_unplaceable_and_invalid_one_is_refused(node, alice) -> None:
     evil = sized(0.1, executor="docker", execution={"type": "docker", "image": "x", "privileged": True})
-    answer = ask(node, alice, world.make_ensemble({"evil": evil}))
+    answer = ask(node, alice, factories.make_ensemble({"evil": evil}))
     assert not answer["placeable"]
     assert not answer["would_queue"]
     assert answer["reasons"][0]["hint"]
     with pytest.raises(Refusal) as invalid:
-        ask(node, alice, world.make_ensemble({"one": world.make_allocation(type=None)}))
+        ask(node, alice, factories.make_ensemble({"one": factories.make_allocation(type=None)}))
     assert invalid.value.code == "invalid_ensemble"
 
 
@@ -168,7 +168,7 @@ def test_plan_agrees_with_the_actual_deployment(
 ) -> None:
     # One machine an example: those of the examples before it belong to somebody else now.
     Node.objects.update(site="did:key:zElsewhere")
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     for number, (cores, ram, disk, port) in enumerate(held):
         name = f"{node.name}.{number}"
         if sum(item[0] for item in held) > 200 or sum(item[1] for item in held) > 8:
@@ -180,7 +180,7 @@ def test_plan_agrees_with_the_actual_deployment(
         if port and not PortReservation.objects.filter(node=node, port=port).exists():
             PortReservation.objects.create(node=node, port=port, allocation_id=name)
     if another:
-        world.make_node()
+        factories.make_node()
     if drained:
         Node.objects.filter(pk=node.pk).update(draining_at=node.created_at)
     tree: dict[str, Any] = {"allocations": {}, "nodes": {}}
@@ -197,7 +197,7 @@ def test_plan_agrees_with_the_actual_deployment(
         assert refusal.code == "invalid_ensemble"
         return
     last = preview_launch(answer.trial, timezone.now())[-1]
-    deployment = world.submit_ensemble(node, owner, tree, queue=queue)
+    deployment = factories.submit_ensemble(node, owner, tree, queue=queue)
     reached = deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     assert answer.placeable == (reached == states.PROVISIONING), (answer.reasons, deployment.reason)
@@ -215,10 +215,10 @@ def test_plan_agrees_with_the_actual_deployment(
 
 
 def test_planned_actions_match_those_the_engine_applies(node, alice, monkeypatch) -> None:
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {"web": sized(1, depends_on=["db"]), "db": sized(1)}, metadata={"name": "shop"}
     )
-    old = world.submit_ensemble(node, alice, tree)
+    old = factories.submit_ensemble(node, alice, tree)
     run_to_rest(old)
     before = rows()
     answer = ask(node, alice, tree, Replace=True)
@@ -232,7 +232,11 @@ def test_planned_actions_match_those_the_engine_applies(node, alice, monkeypatch
         "start here.db",
         "start here.web",
     ]
-    new, applied, real = world.submit_ensemble(node, alice, tree, replace_same=True), [], advance.apply_plans
+    new, applied, real = (
+        factories.submit_ensemble(node, alice, tree, replace_same=True),
+        [],
+        advance.apply_plans,
+    )
 
     def watched(plans, now):
         applied.extend(plans[new].actions if new in plans else ())
@@ -250,9 +254,9 @@ def run_to_rest(new: Deployment, *others: Deployment) -> None:
     for _ in range(8):
         for row in Allocation.objects.filter(status__in=("pending", "running")):
             if row.stopping:
-                world.report_ended(row, "stopped")
+                factories.report_ended(row, "stopped")
             elif row.execution_id:
-                world.started(row)
+                factories.started(row)
             elif row.desired == states.Desired.STANDBY:
                 report_prepared(row)
         for one in others:
@@ -263,10 +267,10 @@ def run_to_rest(new: Deployment, *others: Deployment) -> None:
 
 
 def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alice) -> None:
-    old = world.submit_ensemble(node, alice, world.make_ensemble({"web": sized(1)}))
+    old = factories.submit_ensemble(node, alice, factories.make_ensemble({"web": sized(1)}))
     run_to_rest(old)
-    run_to_rest(world.submit_ensemble(node, alice, world.make_ensemble({"other": sized(1)})))
-    larger = world.make_ensemble({"web": sized(2)})
+    run_to_rest(factories.submit_ensemble(node, alice, factories.make_ensemble({"other": sized(1)})))
+    larger = factories.make_ensemble({"web": sized(2)})
     failing = ask(node, alice, larger, Replace=True)
     assert verbs(failing) == ["ask for bids for web", "fail"]
     assert failing["actions"][-1]["reason"].endswith(f"web ({old.pk[:8]}) keeps running")
@@ -275,7 +279,7 @@ def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alic
 
 def test_exceeded_quota_fails_the_plan_before_any_bid(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 10})
-    (only,) = ask(node, alice, world.make_ensemble({"web": sized(1)}))["actions"]
+    (only,) = ask(node, alice, factories.make_ensemble({"web": sized(1)}))["actions"]
     assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)
 
 
@@ -283,8 +287,8 @@ def test_exceeded_quota_fails_the_plan_before_any_bid(node, alice) -> None:
 def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
     node, alice, release, stop_first
 ) -> None:
-    tree = world.make_ensemble({"web": sized(1)})
-    run_to_rest(world.submit_ensemble(node, alice, tree))
+    tree = factories.make_ensemble({"web": sized(1)})
+    run_to_rest(factories.submit_ensemble(node, alice, tree))
     other = FakeSite()
     peer = upsert_peer(other.record(), Peer.Via.JOINED)
     Peer.objects.update(version=release)
@@ -304,7 +308,7 @@ def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
 
 
 def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice) -> None:
-    deployment = world.submit_ensemble(node, alice, world.make_ensemble({"web": sized(1)}))
+    deployment = factories.submit_ensemble(node, alice, factories.make_ensemble({"web": sized(1)}))
     before = rows()
     assert verbs(next_step(node, alice, "web")) == ["ask for bids for web"]
     assert rows() == before
@@ -312,7 +316,9 @@ def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice)
     assert next_step(node, alice, "web") == {"actions": [], "waits_for": ["the start of here.web"]}
     run_to_rest(deployment)
     assert next_step(node, alice, "web") == {"actions": [], "waits_for": []}
-    new = world.submit_ensemble(node, alice, world.make_ensemble({"web": sized(1)}), replace_same=True)
+    new = factories.submit_ensemble(
+        node, alice, factories.make_ensemble({"web": sized(1)}), replace_same=True
+    )
     deployment_advance(new.pk)
     assert next_step(node, alice, new.pk)["waits_for"] == ["the preparation of here.web"]
     report_prepared(new.allocations.get())
@@ -324,7 +330,7 @@ def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice)
 
 
 def test_planned_placement_shows_its_site_cost_and_reason(node: Node, alice: Identity) -> None:
-    (placed,) = ask(node, alice, world.make_ensemble({"one": sized(0.5)}))["placements"]
+    (placed,) = ask(node, alice, factories.make_ensemble({"one": sized(0.5)}))["placements"]
     assert (placed["peer"], placed["site"], placed["site_name"]) == (node.name, "", "")
     assert placed["cost"] == pytest.approx(sum(placed["terms"].values()))
     compared = {line["part"]: line for line in placed["compared"]}
@@ -336,7 +342,7 @@ def test_planned_placement_shows_its_site_cost_and_reason(node: Node, alice: Ide
 
 
 def test_ensemble_weights_override_the_owners_preferences_in_a_plan(node: Node, alice: Identity) -> None:
-    tree = world.make_ensemble({"one": sized(0.5)})
+    tree = factories.make_ensemble({"one": sized(0.5)})
     (usual,) = ask(node, alice, tree)["placements"]
     Node.objects.update(preferences={"prefer": {"balance": 10}})
     (preferred,) = ask(node, alice, tree)["placements"]
@@ -346,10 +352,10 @@ def test_ensemble_weights_override_the_owners_preferences_in_a_plan(node: Node, 
 
 
 def test_busy_machine_loses_to_an_idle_one_but_still_takes_work(node: Node, alice: Identity) -> None:
-    idle = world.make_node()
+    idle = factories.make_node()
     for row, percent in ((node, 100.0), (idle, 2.0)):
         UsageSample.objects.create(node=row, cpu_percent=percent, ram_used_bytes=0, disk_used_bytes=0)
-    tree = world.make_ensemble({"one": sized(0.5)})
+    tree = factories.make_ensemble({"one": sized(0.5)})
     (placed,) = ask(node, alice, tree)["placements"]
     assert placed["peer"] == idle.name
     Node.objects.filter(pk=idle.pk).update(draining_at=idle.created_at)

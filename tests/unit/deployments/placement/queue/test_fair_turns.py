@@ -39,8 +39,8 @@ from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.examples import count_examples
-from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
 
@@ -148,11 +148,11 @@ def test_simulated_busy_lab_keeps_utilization_high_and_starves_no_team() -> None
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 def waits(node: Node, owner: Identity, **asked: Any) -> Deployment:
-    deployment = world.submit_ensemble(node, owner, sized(2), queue=True, **asked)
+    deployment = factories.submit_ensemble(node, owner, sized(2), queue=True, **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -160,7 +160,7 @@ def waits(node: Node, owner: Identity, **asked: Any) -> Deployment:
 
 def sized(cores: float) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)})
+    return factories.make_ensemble({"one": factories.make_allocation("service", resources=resources)})
 
 
 def used(node: Node, owner: Identity, hours: int, team: Team | None = None, ago_h: int = 2) -> None:
@@ -181,12 +181,12 @@ def used(node: Node, owner: Identity, hours: int, team: Team | None = None, ago_
 
 
 def test_the_queue_follows_use_and_weights(node: Node) -> None:
-    alice, bob = world.make_owner("alice"), world.make_owner("bob")
+    alice, bob = factories.make_owner("alice"), factories.make_owner("bob")
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     used(node, alice, 30)
     used(node, bob, 10, team=team)
     accumulate_group_usage(timezone.now())
-    assert waits(node, world.make_owner("carol")).status == "Provisioning"
+    assert waits(node, factories.make_owner("carol")).status == "Provisioning"
     first, second, third = waits(node, alice), waits(node, bob, team=team), waits(node, alice)
     assert compute_queue_ranks([first, second, third]) == {
         second.pk: (1, 3),
@@ -201,11 +201,11 @@ def test_the_queue_follows_use_and_weights(node: Node) -> None:
 
 
 def test_not_yet_queued_deployment_is_ordered_by_arrival_time(node: Node) -> None:
-    alice = world.make_owner("alice")
+    alice = factories.make_owner("alice")
     waits(node, alice)
     first, between, last = (
         waits(node, alice),
-        world.submit_ensemble(node, alice, sized(2)),
+        factories.submit_ensemble(node, alice, sized(2)),
         waits(node, alice),
     )
     assert compute_queue_order(node.pk).keys == (first.pk, last.pk)
@@ -213,14 +213,14 @@ def test_not_yet_queued_deployment_is_ordered_by_arrival_time(node: Node) -> Non
 
 
 def test_identical_deployments_each_count_towards_the_current_share(node: Node) -> None:
-    alice = world.make_owner("alice")
+    alice = factories.make_owner("alice")
     for _ in range(2):
-        deployment_advance(world.submit_ensemble(node, alice, sized(1)).pk)
+        deployment_advance(factories.submit_ensemble(node, alice, sized(1)).pk)
     assert compute_current_shares(sum_site_capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
 
 
 def test_usage_hours_are_counted_once_and_decay(node: Node) -> None:
-    alice = world.make_owner("alice")
+    alice = factories.make_owner("alice")
     used(node, alice, 10)
     now = timezone.now()
     accumulate_group_usage(now)

@@ -25,7 +25,7 @@ from deployments.rules import states
 from deployments.rules.sharing import Level
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -37,21 +37,21 @@ def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
 def owner() -> Identity:
-    return world.make_owner()
+    return factories.make_owner()
 
 
 def sized(cores: float, **root: Any) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.make_ensemble({"one": world.make_allocation("service", resources=resources)}, **root)
+    return factories.make_ensemble({"one": factories.make_allocation("service", resources=resources)}, **root)
 
 
 def deploy(node: Node, owner: Identity, cores: float, **asked: Any) -> Deployment:
-    deployment = world.submit_ensemble(node, owner, sized(cores), **asked)
+    deployment = factories.submit_ensemble(node, owner, sized(cores), **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -61,7 +61,7 @@ def end(node: Node, deployment: Deployment) -> None:
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        world.report_ended(row, "stopped", None)
+        factories.report_ended(row, "stopped", None)
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -144,7 +144,7 @@ def test_unqueued_work_may_overtake_for_an_hour_and_afterwards_only_if_short(nod
     waits = deploy(node, owner, 1, queue=True)
     passes = deploy(node, owner, 0.25)
     waits_long(waits)
-    pushy = deploy(node, world.make_owner("bob"), 0.25)
+    pushy = deploy(node, factories.make_owner("bob"), 0.25)
     short = deploy(node, owner, 0.25, max_runtime_s=NUMBERS.queue_patience_s)
     assert [status(one) for one in (passes, pushy, short)] == [
         states.PROVISIONING,
@@ -167,7 +167,7 @@ def test_queue_reason_of_a_shared_deployment_hides_the_owners_other_deployments(
     handle_freed_resources(node)
     second.refresh_from_db()
     assert f"kept for {first.name}" in second.reason
-    share_deployment(second, world.make_owner("bob").did, Level.SEE, actor=owner, path="")
+    share_deployment(second, factories.make_owner("bob").did, Level.SEE, actor=owner, path="")
     handle_freed_resources(node)
     second.refresh_from_db()
     assert "kept for another deployment in the queue" in second.reason
@@ -244,7 +244,7 @@ def test_deployment_waiting_for_a_missing_engine_reserves_no_capacity(node, owne
     first = deploy(node, owner, 2)
     tree = sized(1)
     tree["allocations"]["one"] |= {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
-    waits = world.submit_ensemble(node, owner, tree, queue=True)
+    waits = factories.submit_ensemble(node, owner, tree, queue=True)
     deployment_advance(waits.pk)
     behind = deploy(node, owner, 1.5, queue=True)
     node.executors["docker"]["available"] = False
@@ -252,7 +252,7 @@ def test_deployment_waiting_for_a_missing_engine_reserves_no_capacity(node, owne
     end(node, first)
     handle_freed_resources(node)
     assert (status(waits), status(behind)) == ("queued", states.PROVISIONING)
-    refused = world.submit_ensemble(node, owner, tree, queue=True)
+    refused = factories.submit_ensemble(node, owner, tree, queue=True)
     assert deployment_advance(refused.pk) == states.FAILED
     node.executors["docker"]["available"] = True
     node.save()
@@ -353,7 +353,7 @@ def test_deployment_that_also_lacks_capacity_does_not_wait_for_the_engine(
 
 def other_machine(cores: int) -> Node:
     """Another node of this site."""
-    made = world.make_node(cpu_centicores=cores * 100)
+    made = factories.make_node(cpu_centicores=cores * 100)
     Node.objects.filter(pk=made.pk).update(created_at=timezone.now() + timedelta(seconds=1))
     return made
 
@@ -386,7 +386,7 @@ def test_deployment_queues_for_another_machine_that_could_hold_it(node: Node, ow
     never = deploy(node, owner, 17, queue=True)
     assert never.status == states.FAILED
     # It keeps nothing of the machine that can never hold it.
-    small = world.submit_ensemble(node, owner, sized(2, exclude_peers=[large.peer_id]))
+    small = factories.submit_ensemble(node, owner, sized(2, exclude_peers=[large.peer_id]))
     deployment_advance(small.pk)
     assert small.allocations.get().node == node
     end(large, held)
@@ -412,7 +412,7 @@ def test_one_queue_serves_all_machines(node: Node, owner: Identity) -> None:
     waits_long(waits)
     # The large machine is kept for it, the small one is not.
     end(large, first)
-    newcomer = deploy(node, world.make_owner("bob"), 3)
+    newcomer = deploy(node, factories.make_owner("bob"), 3)
     assert status(newcomer) == states.FAILED
     assert any("kept for another deployment in the queue" in one["message"] for one in newcomer.reasons)
     assert queue.list_due_for_rebid(timezone.now()) == []  # and its next bid request is not due
@@ -435,7 +435,7 @@ def test_a_longer_queue_costs_no_more_queries_on_more_machines(node: Node, owner
     deploy(node, owner, 2, queue=True)
     few = queries()
     for number in range(10):
-        deploy(node, world.make_owner(f"owner{number}"), 2, queue=True)
+        deploy(node, factories.make_owner(f"owner{number}"), 2, queue=True)
     # The order of several people takes some more, however many there are.
     assert queries() <= few + 8
     assert few < 50

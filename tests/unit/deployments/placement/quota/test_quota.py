@@ -30,8 +30,8 @@ from node.actors.invocation import invoke
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
 
 COUNTS = st.integers(0, 40)
 AMOUNTS = st.builds(QuotaAmounts, COUNTS, COUNTS, COUNTS, COUNTS, COUNTS)
@@ -105,7 +105,7 @@ def test_quota_amounts_are_derived_from_a_demand() -> None:
 @pytest.fixture
 def node(db: None, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return world.make_node()
+    return factories.make_node()
 
 
 @pytest.fixture
@@ -115,41 +115,41 @@ def alice(node: Node) -> Identity:
 
 def small(cores: float = 0.5) -> dict[str, Any]:
     resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return world.make_ensemble({"one": world.make_allocation(resources=resources)})
+    return factories.make_ensemble({"one": factories.make_allocation(resources=resources)})
 
 
 def test_submission_refusal_names_the_exceeded_limit_and_amounts(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 150, "deployments": 2})
-    world.submit_ensemble(node, alice, small(1))
+    factories.submit_ensemble(node, alice, small(1))
     with pytest.raises(Refusal) as refused:
-        world.submit_ensemble(node, alice, small(1))
+        factories.submit_ensemble(node, alice, small(1))
     assert (refused.value.code, refused.value.status) == ("quota_exceeded", 409)
     assert refused.value.detail == "quota of cores: 1 core used, 1 core wanted, 1.5 cores allowed"
-    world.submit_ensemble(node, alice, small(0.5))
+    factories.submit_ensemble(node, alice, small(0.5))
     with pytest.raises(Refusal) as both:
-        world.submit_ensemble(node, alice, small())
+        factories.submit_ensemble(node, alice, small())
     assert [reason.check for reason in both.value.reasons] == ["quota.deployments", "quota.cores"]
-    bob = world.make_owner("bob")
-    world.submit_ensemble(node, bob, small())
+    bob = factories.make_owner("bob")
+    factories.submit_ensemble(node, bob, small())
 
 
 def test_queued_deployments_count_for_the_quota_and_ended_ones_do_not(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 300})
-    world.submit_ensemble(node, alice, small(1.5))
-    waits = world.submit_ensemble(node, alice, small(1.5), queue=True)
+    factories.submit_ensemble(node, alice, small(1.5))
+    waits = factories.submit_ensemble(node, alice, small(1.5), queue=True)
     for row in Deployment.objects.order_by("created_at"):
         deployment_advance(row.pk)
     waits.refresh_from_db()
     assert waits.queued_at is not None
     with pytest.raises(Refusal):
-        world.submit_ensemble(node, alice, small(0.1), queue=True)
+        factories.submit_ensemble(node, alice, small(0.1), queue=True)
     Deployment.objects.filter(pk=waits.pk).update(desired="stop")
     assert deployment_advance(waits.pk) == states.COMPLETED
-    world.submit_ensemble(node, alice, small(1.5))
+    factories.submit_ensemble(node, alice, small(1.5))
 
 
 def test_lowered_limit_is_enforced_at_commit(node, alice) -> None:
-    deployment = world.submit_ensemble(node, alice, small(1))
+    deployment = factories.submit_ensemble(node, alice, small(1))
     set_quota(alice, {"cpu_centicores": 50})
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
@@ -166,7 +166,7 @@ def test_plan_reports_an_exceeded_quota(node, alice) -> None:
 
 
 def test_deployments_from_before_quotas_count_by_their_ensemble(node, alice) -> None:
-    world.submit_ensemble(node, alice, small(1))
+    factories.submit_ensemble(node, alice, small(1))
     Deployment.objects.update(demand={})
     assert sum_quota_usage([alice])[alice.pk].cpu_centicores == 100
 
@@ -179,13 +179,13 @@ def test_overlarge_running_time_limit_is_refused() -> None:
 
 def test_running_time_quota_becomes_the_default_max_runtime(node, alice) -> None:
     set_quota(alice, {"running_time_s": 60})
-    bounded = world.submit_ensemble(node, alice, small())
+    bounded = factories.submit_ensemble(node, alice, small())
     assert bounded.ensemble["V1"]["max_runtime"] == 60 * 10**9
     assert bounded.events.filter(kind="notice", text__contains="max_runtime: 1 min").exists()
-    shorter = world.submit_ensemble(node, alice, small() | {"max_runtime": "10s"})
+    shorter = factories.submit_ensemble(node, alice, small() | {"max_runtime": "10s"})
     assert shorter.ensemble["V1"]["max_runtime"] == 10 * 10**9
     with pytest.raises(Refusal) as refused:
-        world.submit_ensemble(node, alice, small() | {"max_runtime": "2m"})
+        factories.submit_ensemble(node, alice, small() | {"max_runtime": "2m"})
     assert refused.value.reasons[0].check == "quota.running_time"
     assert not plan_placement(owner=alice, node=node, ensemble=small() | {"max_runtime": "2m"}).placeable
 
@@ -199,7 +199,7 @@ def test_administrator_sets_quotas_and_users_see_their_own(node, alice) -> None:
     root = ensure_user_identity(create_user("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED
-    world.submit_ensemble(node, alice, small(0.5))
+    factories.submit_ensemble(node, alice, small(0.5))
     own = ask(node, alice, "get")
     limits = {name: value for name, value in own["Limits"].items() if value is not None}
     assert limits == {"deployments": 3, "cpu_centicores": 150}

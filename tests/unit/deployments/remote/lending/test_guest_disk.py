@@ -14,7 +14,7 @@ from node.machine.rules.succession import Claimant, LedgerHolder
 from node.machine.services.balance import compute_free_capacity, load_ledger_account
 from node.machine.services.ledger import ledger
 from node.models import GuestOutput, Image, Node, Peer, Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.storage.volume.disk_pools import RealDisk, measure_disk_pools
 
 pytestmark = [pytest.mark.django_db, pytest.mark.slow]
@@ -23,7 +23,7 @@ GIB = 1 << 30
 
 @pytest.fixture
 def node() -> Node:
-    return world.make_node(disk_bytes=50 * GIB)
+    return factories.make_node(disk_bytes=50 * GIB)
 
 
 def make_guest(name: str, did: str = "did:key:zGuest") -> Identity:
@@ -62,16 +62,16 @@ def test_hidden_volumes_are_counted_under_their_content_type(node: Node) -> None
     guest = make_guest("lab")
     for name, size in {".files": 1, ".dataset-copies": 2, ".build-caches": 4, "data": 8}.items():
         Volume.objects.create(node=node, owner=guest, folder="f", name=name, used_bytes=size)
-    Volume.objects.create(node=node, owner=world.make_owner(), folder="own", name="data", used_bytes=16)
+    Volume.objects.create(node=node, owner=factories.make_owner(), folder="own", name="data", used_bytes=16)
     (disk,) = list_site_disks()
     assert dict(disk.list_parts()) == {"uploads": 1, "datasets": 2, "images": 4, "volumes": 8}
     assert disk.total_bytes == 15
 
 
 def test_image_used_by_another_account_is_transferred_to_it(node: Node) -> None:
-    guest, owner = make_guest("lab"), world.make_owner()
-    task = world.make_allocation(executor="docker", execution={"type": "docker", "image": "shared:1"})
-    deployment_advance(world.submit_ensemble(node, owner, world.make_ensemble({"main": task})).pk)
+    guest, owner = make_guest("lab"), factories.make_owner()
+    task = factories.make_allocation(executor="docker", execution={"type": "docker", "image": "shared:1"})
+    deployment_advance(factories.submit_ensemble(node, owner, factories.make_ensemble({"main": task})).pk)
     for name in ("shared:1", "theirs:1"):
         Image.objects.create(node=node, owner=guest, image_id=name, names=[name], label=name, brought=True)
     assert describe_leftovers(guest).images == ["theirs:1"]
@@ -88,7 +88,7 @@ def test_cleanup_requires_a_name_that_matches_exactly_one_ended_site() -> None:
 
     first = make_guest("lab")
     peer = Peer.objects.create(did=first.did, name="lab", via="hello")
-    assert (find_refusal("lab"), find_refusal(world.make_owner().did)) == ("site_not_ended", "not_found")
+    assert (find_refusal("lab"), find_refusal(factories.make_owner().did)) == ("site_not_ended", "not_found")
     peer.delete()
     assert require_ended_site("lab") == first
     make_guest("lab", "did:key:zOther")

@@ -16,8 +16,8 @@ from deployments.remote.lending.services import pause_lending, resume_lending
 from deployments.rules import states
 from deployments.rules.reasons import can_waiting_help
 from node.models import Node
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.unit.deployments.remote.conftest import node, other, site  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.django_db
@@ -58,21 +58,21 @@ def test_pause_keeps_running_work_and_refuses_restarts(guest: FakeOrchestrator) 
     assert "paused lending" in guest.row("one").detail
     assert (guest.row("two").status, guest.row("two").stopping) == ("running", False)
     guest.start("two")
-    world.report_ended(guest.row("two"), "stopped", None)
+    factories.report_ended(guest.row("two"), "stopped", None)
     deployment_advance(guest.key)
     assert guest.row("two").status == "pending"
 
 
 def test_pause_does_not_affect_local_users(guest: FakeOrchestrator) -> None:
     pause()
-    own = world.submit_ensemble(
-        guest.node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    own = factories.submit_ensemble(
+        guest.node, factories.make_owner(), factories.make_ensemble({"own": factories.make_allocation()})
     )
     assert deployment_advance(own.pk) == states.PROVISIONING
 
 
 def test_only_hours_used_by_other_sites_count_as_lent(guest: FakeOrchestrator) -> None:
-    now, own = datetime(2026, 3, 10, 12, tzinfo=UTC), world.make_owner()
+    now, own = datetime(2026, 3, 10, 12, tzinfo=UTC), factories.make_owner()
     held: list[tuple[Identity, int]] = [(guest.site, 0), (guest.site, 2), (guest.site, 3), (own, 0)]
     for number, (owner, ago) in enumerate(held):
         hour = now - timedelta(days=ago)

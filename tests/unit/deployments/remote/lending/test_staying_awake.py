@@ -9,8 +9,8 @@ from deployments.remote.lending.services import pause_lending, reclaim_gpus
 from dmsweb.home import SERVICE, Home
 from dmsweb.launch.doctor import sleep
 from node.models import Node
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from workers.probes.power import is_on_battery
 from workers.runner import sleep_lock
 from workers.runner.sleep_lock import should_stay_awake
@@ -23,7 +23,7 @@ def test_sleep_lock_needs_consent_work_and_mains_power_and_ends_on_take_back(nod
     monkeypatch.setattr(sleep_lock, "is_on_battery", lambda: False)
     Node.objects.update(preferences={"keep_awake": True})
     assert not should_stay_awake(node)
-    FakeOrchestrator(other, node, world.make_ensemble({"main": world.make_allocation()})).run("main")
+    FakeOrchestrator(other, node, factories.make_ensemble({"main": factories.make_allocation()})).run("main")
     for preferences in ({}, {"keep_awake": False}, {"keep_awake": True}):
         Node.objects.update(preferences=preferences)
         assert should_stay_awake(node) is preferences.get("keep_awake", False)

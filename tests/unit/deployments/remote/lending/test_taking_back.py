@@ -22,16 +22,16 @@ from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from node.models import Node, Onboarding, Volume
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
-from tests.unit.node.machines import FixedProbe, make_usage
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.node.hardware import FixedProbe, make_usage
 from workers.probes.gpu_nvidia import GpuProcess
 from workers.probes.gpu_use import GpuSnapshot
 from workers.runner.owner_watch import OwnerWatch
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.django_db, pytest.mark.slow]
-GIB = world.GIB
+GIB = factories.GIB
 CARDS = [
     Gpu(index=index, vendor="NVIDIA", model="RTX 4090", uuid=f"GPU-{index}", vram_bytes=24 * GIB)
     for index in (0, 1)
@@ -49,14 +49,14 @@ def take_back(node, **options):
 
 
 def confirm_stop(guest, name):
-    world.report_ended(guest.row(name), "stopped", None)
+    factories.report_ended(guest.row(name), "stopped", None)
     deployment_advance(guest.key)
 
 
 def build_gpu_task(cards=1):
-    task = world.make_allocation()
+    task = factories.make_allocation()
     task["resources"]["gpus"] = [{"vendor": "NVIDIA"}] * cards
-    return world.make_ensemble({"main": task})
+    return factories.make_ensemble({"main": task})
 
 
 @pytest.fixture
@@ -77,11 +77,11 @@ def list_evicted(node, guests):
 
 def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
     site.run("two")
-    own = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    own = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"own": factories.make_allocation()})
     )
     deployment_advance(own.pk)
-    world.started(own.allocations.get())
+    factories.started(own.allocations.get())
 
     take_back(node, until=timezone.now() + timedelta(hours=3))
 
@@ -97,8 +97,8 @@ def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
 def test_guest_grace_caps_the_stop_timeout_that_the_engine_gets_for_guests(node, site):
     Node.objects.update(preferences={"guest_grace": 4})
     site.run("two")
-    own = world.submit_ensemble(
-        node, world.make_owner(), world.make_ensemble({"own": world.make_allocation()})
+    own = factories.submit_ensemble(
+        node, factories.make_owner(), factories.make_ensemble({"own": factories.make_allocation()})
     )
     deployment_advance(own.pk)
 
@@ -123,16 +123,16 @@ def test_pause_ends_by_itself(node, site):
 
 def test_pause_of_another_machine_evicts_no_guest_on_this_one(node, site):
     site.run("two")
-    second = Node.objects.create(name="second", peer_id="second", identity=world.make_owner("second"))
+    second = Node.objects.create(name="second", peer_id="second", identity=factories.make_owner("second"))
     pause_lending(node.identity, timezone.now(), node=second, evicts=True)
     sweep(node)
     assert not site.row("two").stopping and not load_lending_status(node.identity).paused
 
 
 def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
-    workspace = world.make_allocation("service", executor="docker")
+    workspace = factories.make_allocation("service", executor="docker")
     workspace["execution"] = {"type": "docker", "image": "lab", "keep_container": True}
-    guest = FakeOrchestrator(other, node, world.make_ensemble({"lab": workspace}))
+    guest = FakeOrchestrator(other, node, factories.make_ensemble({"lab": workspace}))
     guest.run("lab")
     Volume.objects.create(
         node=node, owner=other, name="home", used_bytes=GIB, last_allocation=guest.row("lab").pk
@@ -165,7 +165,7 @@ def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node
     gpu_guests[0].bid(2, "main")
     assert [reason["check"] for reason in Bid.objects.latest("pk").reasons] == ["lending"]
     without_gpu = FakeOrchestrator(
-        other, node, world.make_ensemble({"main": world.make_allocation()}), key="c" * 64
+        other, node, factories.make_ensemble({"main": factories.make_allocation()}), key="c" * 64
     )
     without_gpu.run("main")
     assert without_gpu.job.status == "Running"
@@ -188,7 +188,7 @@ def test_only_real_gpu_use_by_other_programs_counts(pid, process, is_use):
 
 
 def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_guests):
-    own = world.submit_ensemble(node, world.make_owner(), build_gpu_task())
+    own = factories.submit_ensemble(node, factories.make_owner(), build_gpu_task())
     assert deployment_advance(own.pk) == "Preparing"
     assert list_evicted(node, gpu_guests) == [False, True]
     confirm_stop(gpu_guests[1], "main")
@@ -199,7 +199,7 @@ def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_gue
 def test_own_work_evicts_no_guest_if_that_cannot_help_or_is_not_enabled(node, gpu_guests, cards, preferences):
     Node.objects.update(preferences=preferences)
     assert (
-        deployment_advance(world.submit_ensemble(node, world.make_owner(), build_gpu_task(cards)).pk)
+        deployment_advance(factories.submit_ensemble(node, factories.make_owner(), build_gpu_task(cards)).pk)
         == "Failed"
     )
     assert list_evicted(node, gpu_guests) == [False, False]

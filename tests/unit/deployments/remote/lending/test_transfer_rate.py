@@ -12,7 +12,7 @@ from capabilities.services import ensure_peer_identity
 from deployments.remote.lending import transfer_rate
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 MEGABYTE = 1_000_000
 
@@ -20,7 +20,7 @@ MEGABYTE = 1_000_000
 @pytest.fixture
 def node(db):
     cache.clear()
-    node = world.make_node()
+    node = factories.make_node()
     Node.objects.update(preferences={"guest_mbits": 8.0})
     return node
 
@@ -37,7 +37,7 @@ def test_guests_share_the_rate_after_a_burst_of_one_second(node):
 
 
 def test_local_users_are_not_rate_limited(node):
-    assert GuestRateLimit(node.pk, world.make_owner()).reserve(100 * MEGABYTE) == 0
+    assert GuestRateLimit(node.pk, factories.make_owner()).reserve(100 * MEGABYTE) == 0
 
 
 def test_running_transfer_follows_a_changed_preference(node, monkeypatch):

@@ -12,7 +12,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import BackupSpec
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 WRITTEN = {"command": ["dump", "-a"], "timeout": "1h", "pause": True, "leave_out": ["/cache/"]}
 READ = BackupSpec(("dump", "-a"), 3600 * 10**9, True, ("/cache",))
@@ -20,7 +20,9 @@ DOCKER = {"executor": "docker", "execution": {"type": "docker", "image": "db"}}
 
 
 def parsed(**members: Any) -> EnsembleParseResult:
-    return parse_ensemble_document(world.make_ensemble({"db": world.make_allocation("service") | members}))
+    return parse_ensemble_document(
+        factories.make_ensemble({"db": factories.make_allocation("service") | members})
+    )
 
 
 def test_backup_settings_are_stored_in_the_version_and_hidden_from_providers() -> None:

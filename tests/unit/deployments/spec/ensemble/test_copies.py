@@ -20,18 +20,18 @@ from deployments.spec.ensemble.replica_expansion import (
     list_spread_node_groups,
 )
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow
 
 
 def container(mode: str = "", **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "app"} | ({"network_mode": mode} if mode else {})
-    return world.make_allocation("service", executor="docker", execution=execution) | more
+    return factories.make_allocation("service", executor="docker", execution=execution) | more
 
 
 def shop(replicas: object, *, public: int | None = None, web: Any = None, **others: Any) -> dict[str, Any]:
-    tree = world.make_ensemble({"web": container(replicas=replicas, **(web or {})), **others})
+    tree = factories.make_ensemble({"web": container(replicas=replicas, **(web or {})), **others})
     if public is not None:
         tree["nodes"]["here"]["ports"] = [{"public": public, "private": 80, "allocation": "web"}]
     return tree
@@ -82,7 +82,7 @@ def test_without_a_balancer_only_the_first_replica_has_the_fixed_port() -> None:
 
 def test_service_with_zero_replicas_is_removed_entirely() -> None:
     ensemble = read(shop(0, public=20001, proxy=container(depends_on=["web"])))
-    assert ensemble == read(world.make_ensemble({"proxy": container()}))
+    assert ensemble == read(factories.make_ensemble({"proxy": container()}))
 
 
 @pytest.mark.parametrize(

@@ -15,8 +15,8 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.schema import ensemble_schema
 from deployments.spec.ensemble.unsupported_fields import IGNORED_FIELDS
 from deployments.submission.submitted_file import parse_submitted_file
+from tests.support.deployments import factories
 from tests.support.require import ROOT
-from tests.unit.deployments import world
 
 # Where each member is acted on: the file, and the words there that read it. A new member of the schema needs a line
 # here, or one in `deployments/spec/ensemble/unsupported_fields.py`.
@@ -111,7 +111,9 @@ def members(schema: dict[str, Any], path: str = "") -> Iterator[str]:
 
 
 def given(**changes: Any) -> str:
-    tree = world.make_ensemble({"a": world.make_allocation("service", **changes.pop("allocation", {}))})
+    tree = factories.make_ensemble(
+        {"a": factories.make_allocation("service", **changes.pop("allocation", {}))}
+    )
     tree["nodes"]["here"] |= changes.pop("node", {})
     return json.dumps(tree | changes)
 
@@ -155,7 +157,7 @@ def test_a_glusterfs_volume_is_refused_while_bidding() -> None:
     volume = {"type": "glusterfs", "servers": ["192.0.2.1"], "mount_destination": "/data"}
     text = given(allocation={"volume": [volume]})
     assert [fault["path"] for fault in parse_ensemble(text).document()["errors"]] == [f"{A}.volume[0].type"]
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     asked = RequestedEnsemble.from_ensemble(parse_ensemble(text).require_ensemble())
     heard = RequestedEnsemble.parse(asked.document("e" * 8, 0))
     for requested in (asked, heard):

@@ -11,7 +11,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.fields.endpoint import HealthEndpoint, list_own_host_names, parse_http_endpoint
 from deployments.spec.ensemble.manifest import build_allocation_manifest, format_allocation_id
 from deployments.spec.ensemble.model import HealthcheckSpec, RestartSpec
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 BASE: dict[str, Any] = {
     "allocations": {
@@ -461,6 +461,6 @@ def test_allocation_manifest_has_id_dns_name_and_ports():
 def test_container_accepts_variable_names_that_a_shell_would_reject(executor, name, valid):
     execution = {"type": executor, "cmd": ["true"], "environment": [f"{name}=1"]}
     execution |= {"image": "app"} if executor == "docker" else {}
-    tree = world.make_ensemble({"web": world.make_allocation(executor=executor, execution=execution)})
+    tree = factories.make_ensemble({"web": factories.make_allocation(executor=executor, execution=execution)})
     errors = parse_ensemble_document(tree).errors
     assert [error.path for error in errors] == ([] if valid else ["allocations.web.execution.environment[0]"])

@@ -11,16 +11,16 @@ from deployments.lifecycle.allocation.rules.recovery import decide_restart
 from deployments.placement.bids.rules.request import CONTAINER_OPTIONS, RequestedEnsemble
 from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 
 def allocation(mode: str = "", **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "app"} | ({"network_mode": mode} if mode else {})
-    return world.make_allocation("service", executor="docker", execution=execution) | more
+    return factories.make_allocation("service", executor="docker", execution=execution) | more
 
 
 def test_allocation_starts_after_its_network_owner_and_restarts_with_it() -> None:
-    tree = world.make_ensemble(
+    tree = factories.make_ensemble(
         {"fetch": allocation("service:vpn"), "vpn": allocation(failure_recovery="one_for_one")}
     )
     ensemble = parse_ensemble_document(tree).require_ensemble()
@@ -42,7 +42,7 @@ def test_allocation_starts_after_its_network_owner_and_restarts_with_it() -> Non
             {"vpn": allocation("service:other"), "other": allocation()},
             "allocations.fetch.execution.network_mode",
         ),
-        ({"vpn": world.make_allocation("service")}, "allocations.fetch.execution.network_mode"),
+        ({"vpn": factories.make_allocation("service")}, "allocations.fetch.execution.network_mode"),
         (
             {"fetch": allocation("service:vpn", healthcheck={"type": "tcp", "port": 1})},
             "allocations.fetch.healthcheck.type",
@@ -50,12 +50,12 @@ def test_allocation_starts_after_its_network_owner_and_restarts_with_it() -> Non
     ],
 )
 def test_invalid_network_sharing_is_refused_at_its_path(changes: dict[str, Any], path: str) -> None:
-    tree = world.make_ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()} | changes)
+    tree = factories.make_ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()} | changes)
     assert [error.path for error in parse_ensemble_document(tree).errors] == [path]
 
 
 def test_a_port_belongs_to_the_owner_of_the_network() -> None:
-    tree = world.make_ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()})
+    tree = factories.make_ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()})
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "fetch"}]
     (error,) = parse_ensemble_document(tree).errors
     assert error.hint == "write `allocation: vpn`"

@@ -12,7 +12,7 @@ from deployments.spec.ensemble.fields.updates import RollbackSpec
 from deployments.spec.ensemble.model import UpdateSpec
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 WRITTEN = {
     "order": "start-first",
@@ -35,7 +35,9 @@ services:
 
 
 def parsed(**members: Any) -> EnsembleParseResult:
-    return parse_ensemble_document(world.make_ensemble({"web": world.make_allocation("service", **members)}))
+    return parse_ensemble_document(
+        factories.make_ensemble({"web": factories.make_allocation("service", **members)})
+    )
 
 
 def test_update_and_rollback_settings_survive_serialization() -> None:

@@ -22,8 +22,8 @@ from deployments.spec.template.site_index import INDEX_FILE
 from deployments.storage.secret.services import load_secret_values
 from dmsweb.accounts.services import create_user
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
+from tests.support.deployments.factories import make_node
 from tests.support.git_server import serve_repositories
-from tests.unit.deployments.world import make_node
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE

@@ -16,8 +16,8 @@ from deployments.spec.template.services import (
     iter_template_sources,
     remove_template_source,
 )
+from tests.support.deployments.factories import make_node
 from tests.support.git_server import run_git, serve_repositories
-from tests.unit.deployments.world import make_node
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE

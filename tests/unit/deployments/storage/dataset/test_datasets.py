@@ -13,8 +13,8 @@ from deployments.models import Dataset, DatasetCopy, DatasetVersion, Deployment
 from deployments.storage.dataset.services import record_dataset_copies, withdraw_dataset_versions
 from dmsweb.backup.rows import mark_rows_without_files
 from node.models import Onboarding, Volume
-from tests.support.packed import store_bundle
-from tests.unit.deployments import world
+from tests.support.bundles import store_bundle
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, scene
 from tests.unit.deployments.operations.schedule.conftest import _travelling, clock
 from workers.storage.dataset.copies import clean_dataset_copies, prepare_dataset_store
@@ -43,7 +43,7 @@ def withdraw():
 
 def reader(kind="service", **mount):
     allocation = make_service(files=[{"path": "/data", "dataset": "scans"} | mount]) | {"type": kind}
-    return world.make_ensemble({"read": allocation}, metadata={"name": "reader"})
+    return factories.make_ensemble({"read": allocation}, metadata={"name": "reader"})
 
 
 def running(scene):
@@ -55,7 +55,7 @@ def running(scene):
 @pytest.mark.parametrize("holder", [0, 1])
 def test_placement_prefers_the_machine_with_a_copy(scene, holder):
     Onboarding.objects.update(cpu_centicores=10)  # the host node has the original, and no room
-    nodes, digest = [world.make_node(), world.make_node()], publish(scene, "first")
+    nodes, digest = [factories.make_node(), factories.make_node()], publish(scene, "first")
     record_dataset_copies([nodes[holder]], digest, timezone.now())
     scene.run(reader())
     assert running(scene) == (nodes[holder], digest)
@@ -98,7 +98,7 @@ def test_move_keeps_the_dataset_version(scene):
     first = publish(scene, "first")
     scene.run(reader())
     publish(scene, "second")
-    scene.ask("move", ID=scene.key, To=(there := world.make_node()).name)
+    scene.ask("move", ID=scene.key, To=(there := factories.make_node()).name)
     scene.work()
     assert running(scene) == (there, first)
 
@@ -107,7 +107,7 @@ def test_a_withdrawn_dataset_does_not_move(scene):
     first = publish(scene, "first")
     scene.run(reader())
     withdraw()
-    assert "withdrawn" in scene.refusal("move", ID=scene.key, To=world.make_node().name).detail
+    assert "withdrawn" in scene.refusal("move", ID=scene.key, To=factories.make_node().name).detail
     assert running(scene) == (scene.node, first)
 
 

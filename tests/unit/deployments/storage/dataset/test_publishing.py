@@ -12,7 +12,7 @@ from deployments.models import Allocation, ExecSession
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.deployments.operations.change.conftest import make_service, scene
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.browse import flush
@@ -60,7 +60,7 @@ def test_an_unchanged_volume_is_stored_once(scene, publish):
 def test_publishing_fails_only_if_the_volume_is_mounted_writable(scene, volume, publish, read_only, state):
     def mounts():
         mount = {"type": "local", "src": "data", "mount_destination": "/data", "read_only": read_only}
-        scene.run(world.make_ensemble({"web": make_service(more={"volume": [mount]})}))
+        scene.run(factories.make_ensemble({"web": make_service(more={"volume": [mount]})}))
         Allocation.objects.update(status="completed", ended_at=timezone.now())
         Volume.objects.update(mounted_at=timezone.now(), last_allocation=Allocation.objects.get().pk)
 

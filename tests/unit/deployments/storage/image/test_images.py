@@ -22,8 +22,8 @@ from node.image.services import ObservedImage, finish_image_pull, sync_image_row
 from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +66,7 @@ class Place:
 @pytest.fixture
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()  # it holds the key of the site, which people need
+    node = factories.make_node()  # it holds the key of the site, which people need
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
@@ -91,8 +91,8 @@ def test_users_see_their_own_images_and_an_administrator_sees_all(place: Place) 
 def test_image_used_or_pulled_by_others_is_not_deleted(place: Place) -> None:
     place.found(web=place.alice, hand=None)
     execution = {"type": "docker", "image": "web:1"}
-    one = world.make_allocation("service", executor="docker", execution=execution)
-    deployment = world.submit_ensemble(place.node, place.bob, world.make_ensemble({"one": one}))
+    one = factories.make_allocation("service", executor="docker", execution=execution)
+    deployment = factories.submit_ensemble(place.node, place.bob, factories.make_ensemble({"one": one}))
     deployment_advance(deployment.pk)
     (item,) = place.ask(place.alice, "list")["Images"]
     assert (item["Allocations"], item["Others"]) == ([], 1)
@@ -107,8 +107,10 @@ def test_image_used_or_pulled_by_others_is_not_deleted(place: Place) -> None:
 
 def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
     place.found(web=place.alice)
-    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
-    waiting = world.submit_ensemble(place.node, place.alice, world.make_ensemble({"one": one}))
+    one = factories.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "web:1"}
+    )
+    waiting = factories.submit_ensemble(place.node, place.alice, factories.make_ensemble({"one": one}))
     with pytest.raises(Refusal, match=f"is used by {waiting.pk}_here.one"):
         place.ask(place.alice, "delete", Name="web:1")
     assert list_pending_images(place.node) == {"web:1"}
@@ -116,8 +118,12 @@ def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
 
 def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -> None:
     place.found(web=place.alice)
-    one = world.make_allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
-    deployment_advance(world.submit_ensemble(place.node, place.alice, world.make_ensemble({"one": one})).pk)
+    one = factories.make_allocation(
+        "service", executor="docker", execution={"type": "docker", "image": "web:1"}
+    )
+    deployment_advance(
+        factories.submit_ensemble(place.node, place.alice, factories.make_ensemble({"one": one})).pk
+    )
     row = Allocation.objects.get()
     params = row.spec["execution"]["params"]
     params["build"] = {"context": "0" * 64}

@@ -48,12 +48,12 @@ from node.volume.services import (
     sync_volume_rows,
 )
 from node.workers.services import mark_node_offline
-from tests.unit.deployments import played_site, world
+from tests.support.deployments import factories, fake_provider
+from tests.support.deployments.fake_provider import FakeProvider
+from tests.support.deployments.updates import change_ensemble, run_until_settled
+from tests.support.node.messaging import LocalSite
 from tests.unit.deployments.lifecycle.nodes.test_giving_up import remove_node
-from tests.unit.deployments.played_site import FakeProvider
 from tests.unit.deployments.storage.volume.test_volume_places import backdate_loss
-from tests.unit.deployments.updating import change_ensemble, run_until_settled
-from tests.unit.node.doorway import LocalSite
 from workers.storage.volume.folders import get_volume_folder, scan_volume_folders, set_volume_folder_aside
 
 pytestmark = pytest.mark.slow
@@ -63,8 +63,8 @@ ACROSS = pytest.mark.django_db(transaction=True, databases=["default", "nonces"]
 
 def database(*names: str, word: str = "restore", **members: Any) -> dict[str, Any]:
     mounts = [{"type": "local", "src": name, "mount_destination": f"/{name}"} for name in names]
-    return world.make_ensemble(
-        {"db": world.make_allocation("service", volumes=mounts, **members)},
+    return factories.make_ensemble(
+        {"db": factories.make_allocation("service", volumes=mounts, **members)},
         nodes={"here": {"allocations": ["db"], "failure_recovery": word}},
     )
 
@@ -73,9 +73,9 @@ class Lab:
     """A site with backups. `first` has the volumes, `second` is free, and the host node takes no work."""
 
     def __init__(self) -> None:
-        self.host = world.make_node()
+        self.host = factories.make_node()
         self.owner = ensure_user_identity(create_user("alice"))
-        self.first, self.second = world.make_node(), world.make_node()
+        self.first, self.second = factories.make_node(), factories.make_node()
         Onboarding.objects.filter(node=self.host).delete()
         for node in (self.first, self.second):
             handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -96,7 +96,7 @@ class Lab:
         return Snapshot.objects.create(restic_id=uuid.uuid4().hex, volume=volume, created_at=at, **place)
 
     def deploy(self, tree: dict[str, Any], **asked: Any) -> Deployment:
-        row = world.submit_ensemble(self.host, self.owner, tree, **asked)
+        row = factories.submit_ensemble(self.host, self.owner, tree, **asked)
         run_until_settled(row)
         Volume.objects.filter(last_allocation="").update(last_allocation=f"{row.pk}_here.db")
         return row
@@ -230,7 +230,7 @@ def test_second_loss_restores_the_later_backup_onto_the_first_machine(lab: Lab) 
 def test_losing_the_restore_target_moves_the_restore_to_a_third_machine(lab: Lab) -> None:
     row = lab.lost("data")
     finish(restores()[0])
-    third = world.make_node()
+    third = factories.make_node()
     backdate_loss(lab.second)
     step(row)
     assert (runs_on(row), names_on(lab.first), names_on(lab.second)) == ([], ["data"], [])
@@ -594,26 +594,26 @@ def test_plan_warns_about_data_that_could_not_be_restored(lab: Lab) -> None:
 def test_restoring_service_neither_asks_other_sites_nor_accepts_their_bids(
     here: LocalSite, there: FakeProvider
 ) -> None:
-    alone = played_site.submit_deployment(here, spec={"failure_recovery": "restore"})
+    alone = fake_provider.submit_deployment(here, spec={"failure_recovery": "restore"})
     assert alone.bid_requests.get().unanswered == {there.other.did: OWN_MACHINES}
-    allocations = {name: world.make_allocation("service") for name in ("one", "two")}
+    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
     nodes = {"n": {"allocations": ["one"], "failure_recovery": "restore"}, "m": {"allocations": ["two"]}}
-    request = played_site.collect_bids(
-        played_site.submit_deployment(here, allocations=allocations, nodes=nodes)
+    request = fake_provider.collect_bids(
+        fake_provider.submit_deployment(here, allocations=allocations, nodes=nodes)
     )
     assert [bid.ensemble_node for bid in Bid.objects.filter(request=request).exclude(node__site="")] == ["m"]
 
 
 @ACROSS
-@pytest.mark.parametrize("release", [played_site.CHANGING])
+@pytest.mark.parametrize("release", [fake_provider.CHANGING])
 def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: LocalSite, there: FakeProvider) -> None:
     there.states = {"db": "running"}
-    row = played_site.start_remote_deployment(here, there, **database("data", word="redeploy"))
+    row = fake_provider.start_remote_deployment(here, there, **database("data", word="redeploy"))
     node = row.allocations.get().node
     assert Volume.objects.get(name="data").node == node
     change_ensemble(row, database("data"))
-    played_site.offer_capacity(here)
-    played_site.simulate_silence(2 * LOST_TIMEOUT_WHILE_STARTING)
+    fake_provider.offer_capacity(here)
+    fake_provider.simulate_silence(2 * LOST_TIMEOUT_WHILE_STARTING)
     step(row)
     assert not Allocation.objects.filter(node=here.node).exists()
     assert "only if that is on a machine of this site" in timeline(row)
@@ -623,11 +623,11 @@ def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: LocalSite,
 def test_service_with_restore_recovery_cannot_move_to_another_site(
     here: LocalSite, there: FakeProvider
 ) -> None:
-    played_site.collect_bids(
-        played_site.submit_deployment(here)
+    fake_provider.collect_bids(
+        fake_provider.submit_deployment(here)
     )  # the machine of the other site is known from its bid
-    played_site.offer_capacity(here)
-    row = played_site.submit_deployment(here, spec={"failure_recovery": "restore"})
+    fake_provider.offer_capacity(here)
+    row = fake_provider.submit_deployment(here, spec={"failure_recovery": "restore"})
     run_until_settled(row)
     with pytest.raises(Refusal, match="works only on the machines of this site"):
         plan_move(row, there.peer_id)

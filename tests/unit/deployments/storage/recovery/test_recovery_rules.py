@@ -19,7 +19,7 @@ from deployments.storage.recovery.rules import (
     compute_recovery_retry_at,
     describe_backup_age,
 )
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.storage.volume.folders import NAME
 
 NOON = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
@@ -27,7 +27,9 @@ NOON = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 
 def parsed(**node: Any) -> EnsembleParseResult:
     nodes = {"here": {"allocations": ["db"]} | node}
-    return parse_ensemble_document(world.make_ensemble({"db": world.make_allocation("service")}, nodes=nodes))
+    return parse_ensemble_document(
+        factories.make_ensemble({"db": factories.make_allocation("service")}, nodes=nodes)
+    )
 
 
 def test_restore_looks_like_redeploy_to_instances_and_other_sites() -> None:

@@ -19,8 +19,8 @@ from deployments.storage.secret.issued_values import issue_instance_secrets
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
+from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
-from tests.unit.deployments import world
 from tests.unit.deployments.storage.secret.test_secrets import (
     SecretSite,
     create_vision_team,
@@ -126,7 +126,7 @@ def test_secrets_of_teams_registries_and_other_deployments_are_not_shown(place: 
     assert {other.show(name=name).status_code for name in ("KEY", NAME, f"lab/vision/{NAME}")} == {409}
     execution = {"type": "docker", "image": "alpine", "registry_login": {"username": "a", "secret": NAME}}
     text = json.dumps(
-        world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
+        factories.make_ensemble({"one": factories.make_allocation(executor="docker", execution=execution)})
     )
     deploy_app(place, text).assert_denied("gets no generated secret")
 

@@ -28,11 +28,11 @@ from deployments.storage.secret.rules.registries import (
     parse_image_registry,
     parse_login_registry,
 )
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 
 def ensemble(executor: str = "docker", **execution: object) -> str:
-    tree = world.make_ensemble({"one": world.make_allocation()})
+    tree = factories.make_ensemble({"one": factories.make_allocation()})
     tree["allocations"]["one"] |= {"executor": executor}
     tree["allocations"]["one"]["execution"] = {"type": executor, "cmd": ["true"], **execution}
     if executor == "docker":

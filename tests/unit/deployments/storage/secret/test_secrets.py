@@ -31,8 +31,8 @@ from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
-from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
 
@@ -62,14 +62,14 @@ def make_ensemble_with_secrets(*names: str) -> str:
     variables = [f"V{number}=${{secret:{name}}}" for number, name in enumerate(names)]
     execution = {"type": "docker", "image": "alpine", "environment": variables}
     return json.dumps(
-        world.make_ensemble({"one": world.make_allocation(executor="docker", execution=execution)})
+        factories.make_ensemble({"one": factories.make_allocation(executor="docker", execution=execution)})
     )
 
 
 @pytest.fixture
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> SecretSite:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()
+    node = factories.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))

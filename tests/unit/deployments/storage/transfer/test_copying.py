@@ -32,8 +32,8 @@ from node.actors.invocation import invoke
 from node.models import Node, Peer, Volume
 from node.outside import OUTSIDE
 from node.volume.services import record_volume_mount, record_volume_size, sum_settled_volume_bytes
+from tests.support.deployments import factories
 from tests.support.trees import MIB, describe_folder, fill_folder
-from tests.unit.deployments import world
 from workers.storage.files.removal import remove_folder
 from workers.storage.transfer.services import (
     delete_ended_transfer_caches,
@@ -73,11 +73,11 @@ class VolumeSite:
         return record_volume_size(row.pk, MIB, timezone.now()) or row
 
     def mounting(self, name: str) -> Allocation:
-        service = world.make_allocation(
+        service = factories.make_allocation(
             "service", volumes=[{"type": "local", "src": name, "mount_destination": "/d"}]
         )
-        deployment = world.submit_ensemble(
-            self.node, self.alice, world.make_ensemble({"db": service}), name=f"uses-{name}"
+        deployment = factories.submit_ensemble(
+            self.node, self.alice, factories.make_ensemble({"db": service}), name=f"uses-{name}"
         )
         deployment_advance(deployment.pk)
         return deployment.allocations.get()
@@ -102,7 +102,7 @@ class VolumeSite:
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeSite]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
-    node = world.make_node()
+    node = factories.make_node()
     yield VolumeSite(node, *(ensure_user_identity(create_user(name)) for name in ("alice", "bob")))
     remove_folder(volumes)
 
@@ -133,7 +133,7 @@ def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: V
 
 def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: VolumeSite) -> None:
     place.volume("data")
-    world.started(writer := place.mounting("data"))
+    factories.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
     assert sum_settled_volume_bytes(place.node) > Volume.objects.get(name="data").used_bytes
@@ -144,7 +144,7 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Vol
     for name in ("data", "backup"):
         assert f"volumes cancel {transfer.pk}" in get_refusal("volume_copied", place, "delete", Name=name)
     (place.folder("data") / "notes").write_text("the last words")
-    world.report_ended(writer, "exited")
+    factories.report_ended(writer, "exited")
     assert place.worked(transfer.pk).state == TransferState.DONE
     assert (
         place.folder("backup") / "notes"
@@ -158,13 +158,13 @@ def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: VolumeS
     for name in ("data", "backup"):
         (place.folder(name) / "large").write_bytes(b"1" * MIB)
     assert "--replace" in get_refusal("volume_exists", place, "copy", Name="data", As="backup")
-    world.started(writer := place.mounting("data"))
+    factories.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup", Replace=True)["ID"])
     assert (transfer.sent_bytes, (place.folder("backup") / "notes").read_text()) == (3, "old")
     assert not describe_volume_copy_wait(place.mounting("backup"))
     if cancelled:
         assert place.ask("copy/cancel", ID=transfer.pk)["State"] == "cancelled"
-    world.report_ended(writer, "exited")
+    factories.report_ended(writer, "exited")
     assert place.worked(transfer.pk).copy == (None if cancelled else former)
     assert (place.folder("backup") / "notes").read_text() == ("old" if cancelled else "new")
     assert place.names() == ["backup", "data"]
@@ -186,10 +186,10 @@ def test_copy_does_not_replace_a_volume_that_was_mounted_meanwhile(place: Volume
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
     drive_transfer(key)
-    world.started(user := place.mounting("backup"))
+    factories.started(user := place.mounting("backup"))
     assert "is mounted" in place.worked(key).reason
     assert (place.folder("backup") / "notes").read_text() == "old"
-    world.report_ended(user, "exited")
+    factories.report_ended(user, "exited")
     assert place.worked(key).state == TransferState.DONE
 
 
@@ -198,11 +198,11 @@ def test_impossible_copy_is_refused_immediately(place: VolumeSite) -> None:
     get_refusal("same_place", place, "copy", Name="data")
     get_refusal("not_found", place, "copy", place.bob, Name="data", As="mine")
     assert "machines shows them" in get_refusal("not_found", place, "copy", Name="data", To="nowhere")
-    small = world.make_node(disk_bytes=MIB // 2)
+    small = factories.make_node(disk_bytes=MIB // 2)
     assert "offers no more than" in get_refusal("no_room", place, "copy", Name="data", To=small.name)
     Node.objects.filter(pk=small.pk).update(draining_at=timezone.now())
     get_refusal("not_taken", place, "copy", Name="data", To=small.name)
-    Node.objects.filter(pk=small.pk).update(site=(site := world.make_owner("site").did))
+    Node.objects.filter(pk=small.pk).update(site=(site := factories.make_owner("site").did))
     peer = Peer.objects.create(did=site, version="0.2.0")
     get_refusal("older_release", place, "copy", Name="data", To=small.name)
     Peer.objects.filter(pk=peer.pk).update(version="0.3.0")
@@ -229,7 +229,7 @@ def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: VolumeSi
 def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes_no_progress(
     place: VolumeSite,
 ) -> None:
-    away = world.make_node()
+    away = factories.make_node()
     Node.objects.filter(pk=away.pk).update(lost_at=(long_ago := timezone.now() - timedelta(days=2)))
     opened = start_transfer(place.volume("data"), away)
     with pytest.MonkeyPatch.context() as patch:
@@ -288,7 +288,9 @@ def test_provider_enforces_its_limits_and_deletes_abandoned_copies(place: Volume
     Node.objects.update(preferences={"owners": {"deny": [site.did]}})
     get_refusal("not_taken", place, messages.RECEIVE, site, **asked)
     Node.objects.update(preferences={"owner_share": 10})
-    assert "10 %" in get_refusal("no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * world.GIB)
+    assert "10 %" in get_refusal(
+        "no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * factories.GIB
+    )
     place.ask(messages.RECEIVE, site, **asked)
     assert prune_incoming_copies(timezone.now()) == 0
     assert prune_incoming_copies(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1

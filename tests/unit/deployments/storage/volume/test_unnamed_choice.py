@@ -20,7 +20,7 @@ from deployments.storage.volume.unnamed import (
     record_unused_volumes,
 )
 from node.models import Node, Onboarding, Volume
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ANN, BEN = "a" * 16, "b" * 16
@@ -30,11 +30,11 @@ ANN, BEN = "a" * 16, "b" * 16
 def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
     people: tuple[str, str], same: bool
 ) -> None:
-    node, orchestrator = world.make_node(), world.make_owner()
+    node, orchestrator = factories.make_node(), factories.make_owner()
     names = set()
     for person in people:
-        job = world.submit_ensemble(
-            node, orchestrator, world.make_ensemble({"db": world.make_allocation()}), name="shop"
+        job = factories.submit_ensemble(
+            node, orchestrator, factories.make_ensemble({"db": factories.make_allocation()}), name="shop"
         )
         deployment_advance(job.pk)
         rows = Deployment.objects.filter(pk=job.pk)
@@ -46,8 +46,8 @@ def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
 
 def version(node: Node, owner: Identity, path: str = "/db", service: str = "db", **more: Any) -> Deployment:
     """Return a deployment called shop whose service has started with an unnamed volume at `path`."""
-    made = world.submit_ensemble(
-        node, owner, world.make_ensemble({service: world.make_allocation(**more)}), name="shop"
+    made = factories.submit_ensemble(
+        node, owner, factories.make_ensemble({service: factories.make_allocation(**more)}), name="shop"
     )
     deployment_advance(made.pk)
     allocation = made.allocations.get()
@@ -67,7 +67,7 @@ def end(*deployments: Deployment) -> None:
     ("path", "service", "told"), [("/db", "db", 0), ("/db/18", "db", 1), ("", "db", 1), ("/db", "sql", 1)]
 )
 def test_a_new_version_says_which_volume_it_leaves_unused(path: str, service: str, told: int) -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     end(version(node, owner))
     old = Volume.objects.get()
     events = version(node, owner, path, service).events
@@ -78,7 +78,7 @@ def test_a_new_version_says_which_volume_it_leaves_unused(path: str, service: st
 
 
 def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None:
-    node, ann, ben = world.make_node(), world.make_owner("ann"), world.make_owner("ben")
+    node, ann, ben = factories.make_node(), factories.make_owner("ann"), factories.make_owner("ben")
     end(first := version(node, ann))
     end(second := version(node, ann), version(node, ben))
     assert list_cascading_volumes(Deployment.objects.filter(pk=second.pk)) == []
@@ -90,16 +90,18 @@ def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None
 
 
 def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -> None:
-    node, owner = world.make_node(), world.make_owner()
+    node, owner = factories.make_node(), factories.make_owner()
     end(version(node, owner))
-    world.submit_ensemble(node, owner, world.make_ensemble({"db": world.make_allocation()}), name="shop")
+    factories.submit_ensemble(
+        node, owner, factories.make_ensemble({"db": factories.make_allocation()}), name="shop"
+    )
     assert prune_old_deployments(timezone.now() + timedelta(days=91)) == 1
     assert not Volume.objects.get().delete_wanted
 
 
 def test_mount_without_reserved_disk_is_limited_by_the_offer_of_the_node() -> None:
-    node = world.make_node()
+    node = factories.make_node()
     resources = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": 0, "limit": "offer"}}
-    made = version(node, world.make_owner(), resources=resources)
+    made = version(node, factories.make_owner(), resources=resources)
     (mount,) = list_volume_mounts(Volume.objects.get(), [made.allocations.get().pk])
     assert mount.limit_bytes == Onboarding.objects.get().disk_bytes

@@ -20,7 +20,7 @@ from deployments.spec.translate import translate_compose
 from deployments.spec.translate.storage.mounts import derive_unique_volume_name
 from deployments.storage.volume.descriptions import describe_volumes
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ def mounted(node: Node, owner: Identity, *services: str, project: str = "shop") 
     """Deploy a compose file of these services; return the volume of each."""
     text = translate_compose("services:\n" + "".join(f"  {one}\n" for one in services), project=project).text
     assert text is not None
-    row: Deployment = world.submit_ensemble(node, owner, text)  # type: ignore[arg-type]
+    row: Deployment = factories.submit_ensemble(node, owner, text)  # type: ignore[arg-type]
     deployment_advance(row.pk)
     request_deployment_stop(row, "shut down")
     return dict(row.allocations.values_list("name", "spec__volume__0__src"))
@@ -84,7 +84,7 @@ def test_different_paths_never_get_the_same_volume_name(texts: list[str]) -> Non
 
 @pytest.mark.django_db
 def test_adding_a_service_keeps_the_volume_names_of_the_others() -> None:
-    node, owner = world.make_node(cpu_centicores=1600), world.make_owner()
+    node, owner = factories.make_node(cpu_centicores=1600), factories.make_owner()
     assert mounted(node, owner, DB) == {"db": "shop_data"}
     as_released(owner, db="shop_data")
     # Before or behind it in the file.
@@ -94,7 +94,7 @@ def test_adding_a_service_keeps_the_volume_names_of_the_others() -> None:
 
 @pytest.mark.django_db
 def test_volume_from_release_0_1_is_found_only_by_its_own_project() -> None:
-    node, owner = world.make_node(cpu_centicores=1600), world.make_owner()
+    node, owner = factories.make_node(cpu_centicores=1600), factories.make_owner()
     mounted(node, owner, DB, project=SHOPS[0])
     as_released(owner, db="data")
     for _ in range(2):
@@ -105,7 +105,7 @@ def test_volume_from_release_0_1_is_found_only_by_its_own_project() -> None:
 @pytest.mark.django_db
 def test_the_deployer_is_told_which_volumes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(WORKER_INTERFACES, "volumes", lambda did: ["shop_rows", "other"])
-    owner = world.make_owner()
+    owner = factories.make_owner()
     ensemble = translate_compose(
         json.dumps({"services": {"a": {"image": "a", "volumes": ["rows:/a", "rwos:/b", "new:/c"]}}}),
         project="shop",
@@ -125,13 +125,13 @@ def test_the_deployer_is_told_which_volumes_are_new(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.django_db
 def test_a_database_is_not_started_twice_on_one_volume() -> None:
-    node, owner = world.make_node(cpu_centicores=1600), world.make_owner()
+    node, owner = factories.make_node(cpu_centicores=1600), factories.make_owner()
     text = 'services: {{db: {{image: postgres, volumes: ["rows:/data{}"]}}}}'
 
     def submit(name: str, mode: str = "", by: Identity = owner) -> Deployment:
         ensemble = translate_compose(text.format(mode), project="shop").ensemble
         assert ensemble is not None
-        return world.submit_ensemble(node, by, serialize_ensemble(ensemble), name=name)
+        return factories.submit_ensemble(node, by, serialize_ensemble(ensemble), name=name)
 
     first = submit("shop")
     with pytest.raises(Refusal, match="its db writes to the same volume shop_rows") as fault:
@@ -139,6 +139,6 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     assert "deploy --replace" in fault.value.hint
     submit("shop", ":ro")
     submit("another")
-    submit("shop", by=world.make_owner("bob"))
+    submit("shop", by=factories.make_owner("bob"))
     request_deployment_stop(first, "shut down")
     submit("shop")

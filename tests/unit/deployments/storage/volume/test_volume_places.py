@@ -25,8 +25,8 @@ from deployments.storage.volume.homes import build_deployment_bid_request
 from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.services import record_volume_mount, sync_volume_rows
+from tests.support.deployments import factories
 from tests.support.runner import start_allocation
-from tests.unit.deployments import world
 from workers.storage.volume.folders import prepare_named_volume
 from workers.storage.volume.services import describe_missing_volume_wait
 
@@ -37,7 +37,7 @@ VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "
 @pytest.fixture
 def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
     """The host, and two further nodes of the site that are ready."""
-    host, *further = world.make_node(), world.make_node(), world.make_node()
+    host, *further = factories.make_node(), factories.make_node(), factories.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in further:
         handle_node_heartbeat(node, timezone.now(), starting=True)
@@ -45,8 +45,8 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
 
 
 def database(**node: Any) -> dict[str, Any]:
-    return world.make_ensemble(
-        {"db": world.make_allocation("service", volumes=[VOLUME])},
+    return factories.make_ensemble(
+        {"db": factories.make_allocation("service", volumes=[VOLUME])},
         nodes={"here": {"allocations": ["db"]} | node},
     )
 
@@ -56,7 +56,7 @@ def data_at(node: Node, owner: Identity) -> None:
 
 
 def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) -> Deployment:
-    deployment = world.submit_ensemble(host, owner, tree, **asked)
+    deployment = factories.submit_ensemble(host, owner, tree, **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -66,9 +66,9 @@ def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) ->
 def test_service_is_placed_on_the_node_that_has_its_volume(
     three: tuple[Node, Node, Node], number: int
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[number], owner)
-    data_at(three[number - 1], world.make_owner("bob"))
+    data_at(three[number - 1], factories.make_owner("bob"))
     assert (
         plan_placement(owner=owner, node=three[0], ensemble=database()).placements[0]["peer"]
         == three[number].name
@@ -77,7 +77,7 @@ def test_service_is_placed_on_the_node_that_has_its_volume(
 
 
 def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[2], owner)
     three[2].onboarding.delete()
     refused = deployed(three[0], owner, database())
@@ -104,7 +104,7 @@ def notices(deployment: Deployment) -> list[str]:
 def test_service_is_refused_or_queued_while_its_volume_node_is_unavailable(
     three: tuple[Node, Node, Node], away: Callable[[Node], None]
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[2], owner)
     away(three[2])
     refused = deployed(three[0], owner, database())
@@ -118,7 +118,7 @@ def test_service_is_refused_or_queued_while_its_volume_node_is_unavailable(
 
 
 def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[0], owner)
     drain(three[0])
     reasons = plan_placement(owner=owner, node=three[0], ensemble=database()).reasons
@@ -126,11 +126,11 @@ def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, N
 
 
 def test_queue_reserves_capacity_only_on_the_node_of_the_volume(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[0], owner)
 
     def small(node: Node) -> Deployment:
-        tree = world.make_ensemble({"one": world.make_allocation("service")})
+        tree = factories.make_ensemble({"one": factories.make_allocation("service")})
         tree["nodes"]["here"]["peer"] = node.peer_id
         return deployed(three[0], owner, tree)
 
@@ -143,10 +143,10 @@ def test_queue_reserves_capacity_only_on_the_node_of_the_volume(three: tuple[Nod
 
 
 def test_start_after_the_volume_was_deleted_reports_it_as_new(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[0], owner)
     deployment = deployed(three[0], owner, database())
-    world.report_ended(deployment.allocations.get(), "start_failed")
+    factories.report_ended(deployment.allocations.get(), "start_failed")
     deployment_advance(deployment.pk)
     delete_volume(Volume.objects.get())
     start_ended_deployment(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
@@ -154,9 +154,11 @@ def test_start_after_the_volume_was_deleted_reports_it_as_new(three: tuple[Node,
 
 
 def test_volume_on_a_pinned_other_node_is_reported_as_new(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[2], owner)
-    assert [told.exists for told in describe_volumes(owner, world.parse_or_refuse(database())[0])] == [True]
+    assert [told.exists for told in describe_volumes(owner, factories.parse_or_refuse(database())[0])] == [
+        True
+    ]
     assert notices(deployed(three[0], owner, database(peer=three[1].peer_id))) == [
         f"volume data is new on the node that `peer` names; the one on {three[2].name} stays there",
         f"the volume data stays behind on {three[2].name}; on {three[1].name}, here begins with an empty one",
@@ -164,10 +166,10 @@ def test_volume_on_a_pinned_other_node_is_reported_as_new(three: tuple[Node, Nod
 
 
 def test_redeploy_moves_and_reports_the_volume_left_behind(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[2], owner)
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     backdate_loss(three[2])
     deployment_advance(deployment.pk)
@@ -178,21 +180,21 @@ def test_redeploy_moves_and_reports_the_volume_left_behind(three: tuple[Node, No
 def test_new_version_goes_to_the_node_where_its_predecessor_is_starting(
     three: tuple[Node, Node, Node],
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[2], owner)
     deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     backdate_loss(three[2])
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     starting = deployment.allocations.get()
-    (asked,) = build_deployment_bid_request(deployment, world.parse_or_refuse(database())[0]).nodes
+    (asked,) = build_deployment_bid_request(deployment, factories.parse_or_refuse(database())[0]).nodes
     assert starting.status == "pending" and asked.peer == starting.node.peer_id != three[2].peer_id
 
 
 def test_volumes_on_two_nodes_require_the_owner_to_choose_one(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[1], owner)
     record_volume_mount(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
     tree = database()
@@ -204,14 +206,14 @@ def test_volumes_on_two_nodes_require_the_owner_to_choose_one(three: tuple[Node,
 
 
 def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) -> None:
-    owner, homes = world.make_owner(), {"a": three[2], "b": three[1]}
+    owner, homes = factories.make_owner(), {"a": three[2], "b": three[1]}
     for name, node in homes.items():
         last = f"{'0' * 64}_{name}.{name}"
         record_volume_mount(
             node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
         )
-    tree = world.make_ensemble(
-        {name: world.make_allocation("service", volumes=[VOLUME]) for name in homes},
+    tree = factories.make_ensemble(
+        {name: factories.make_allocation("service", volumes=[VOLUME]) for name in homes},
         nodes={name: {"allocations": [name]} for name in homes},
     )
     assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
@@ -220,7 +222,7 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
 def test_additional_spread_replica_is_not_drawn_to_the_volume_of_another(
     three: tuple[Node, Node, Node],
 ) -> None:
-    owner, last = world.make_owner(), f"{'0' * 64}_here.db"
+    owner, last = factories.make_owner(), f"{'0' * 64}_here.db"
     record_volume_mount(
         three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
     )
@@ -233,7 +235,7 @@ def test_additional_spread_replica_is_not_drawn_to_the_volume_of_another(
 def test_volume_about_to_be_created_pins_the_next_deployment_to_its_node(
     three: tuple[Node, Node, Node],
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     deployed(three[0], owner, database(peer=three[2].peer_id), name="first")
     assert deployed(three[0], owner, database(), name="second").allocations.get().node == three[2]
 
@@ -241,7 +243,7 @@ def test_volume_about_to_be_created_pins_the_next_deployment_to_its_node(
 def test_volume_with_missing_files_blocks_deployments_until_it_is_deleted(
     three: tuple[Node, Node, Node],
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[0], owner)
     sync_volume_rows(three[0], (), timezone.now())
     refused = deployed(three[0], owner, database())
@@ -254,7 +256,7 @@ def test_volume_with_missing_files_blocks_deployments_until_it_is_deleted(
 
 
 def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Node]) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     folder = prepare_named_volume(settings.DMS_HOME.root, owner.did, "data")
     record_volume_mount(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
     allocation = deployed(three[0], owner, database()).allocations.get()
@@ -272,7 +274,7 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
 def test_the_node_with_the_volumes_must_be_where_the_ensemble_wants_it(
     three: tuple[Node, Node, Node],
 ) -> None:
-    owner = world.make_owner()
+    owner = factories.make_owner()
     data_at(three[1], owner)
     refused = deployed(three[0], owner, database(location={"accept": [{"continent": "Europe"}]}))
     assert "location" in {one["check"] for one in refused.reasons if one["peer"] == three[1].name}

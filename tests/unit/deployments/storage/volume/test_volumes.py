@@ -33,8 +33,8 @@ from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.outside import OUTSIDE
 from node.volume.services import record_volume_mount, record_volume_size
-from tests.unit.deployments import world
-from tests.unit.deployments.world import GIB
+from tests.support.deployments import factories
+from tests.support.deployments.factories import GIB
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +69,7 @@ class Place:
 @pytest.fixture
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = world.make_node()
+    node = factories.make_node()
     people = [
         ensure_user_identity(create_user(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
@@ -96,8 +96,8 @@ def test_users_see_and_delete_their_own_volumes_and_an_administrator_all(place: 
 
 def mounting(place: Place, name: str, *, read_only: bool = False) -> Deployment:
     mount = {"type": "local", "name": "d", "src": name, "mount_destination": "/d", "read_only": read_only}
-    return world.submit_ensemble(
-        place.node, place.alice, world.make_ensemble({"one": world.make_allocation(volumes=[mount])})
+    return factories.submit_ensemble(
+        place.node, place.alice, factories.make_ensemble({"one": factories.make_allocation(volumes=[mount])})
     )
 
 
@@ -170,8 +170,8 @@ def test_a_volume_stays_while_a_deployment_waits_to_mount_it(place: Place) -> No
 
 def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) -> None:
     place.volume(place.alice, ".files")
-    waiting = world.submit_ensemble(
-        place.node, place.alice, world.make_ensemble({"one": world.make_allocation()})
+    waiting = factories.submit_ensemble(
+        place.node, place.alice, factories.make_ensemble({"one": factories.make_allocation()})
     )
     params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
     params["files"] = [{"path": "/www", "bundle": "0" * 64}]
@@ -194,8 +194,8 @@ def test_volume_mounted_by_an_unfinished_deployment_is_not_deleted(place: Place)
 
 def test_uploaded_files_stay_while_a_deployment_uses_them(place: Place) -> None:
     place.volume(place.alice, ".files")
-    used = world.submit_ensemble(
-        place.node, place.alice, world.make_ensemble({"one": world.make_allocation()})
+    used = factories.submit_ensemble(
+        place.node, place.alice, factories.make_ensemble({"one": factories.make_allocation()})
     )
     deployment_advance(used.pk)
     row = used.allocations.get()

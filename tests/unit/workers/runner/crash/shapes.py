@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors.base import Cause
 
 LIMIT = {"max": 2, "within": "10m", "backoff": "1s"}
@@ -23,7 +23,11 @@ def part(kind: str = "service", policy: str = "", **more: Any) -> dict[str, Any]
     small = {"cpu": {"cores": 0.2}, "ram": {"size": "64MiB"}, "disk": {"size": "1MiB"}}
     docker = {"type": "docker", "image": "alpine:3"}
     recovery = {"failure_recovery": policy, "restart": LIMIT} if policy else {}
-    return world.make_allocation(kind, executor="docker", execution=docker, resources=small) | recovery | more
+    return (
+        factories.make_allocation(kind, executor="docker", execution=docker, resources=small)
+        | recovery
+        | more
+    )
 
 
 def large() -> dict[str, Any]:
@@ -36,28 +40,30 @@ def with_ports(tree: dict[str, Any]) -> dict[str, Any]:
 
 
 SHAPES: dict[str, Callable[[], dict[str, Any]]] = {
-    "one task": lambda: world.make_ensemble({"a": part("task", retry=1)}),
-    "a chain of tasks": lambda: world.make_ensemble({"a": part("task"), "b": part("task", depends_on=["a"])}),
-    "stays down": lambda: world.make_ensemble({"a": part(healthcheck=CHECK), "b": part("task")}),
+    "one task": lambda: factories.make_ensemble({"a": part("task", retry=1)}),
+    "a chain of tasks": lambda: factories.make_ensemble(
+        {"a": part("task"), "b": part("task", depends_on=["a"])}
+    ),
+    "stays down": lambda: factories.make_ensemble({"a": part(healthcheck=CHECK), "b": part("task")}),
     "one for one": lambda: with_ports(
-        world.make_ensemble({"a": part(policy="one_for_one", healthcheck=CHECK), "b": part()})
+        factories.make_ensemble({"a": part(policy="one_for_one", healthcheck=CHECK), "b": part()})
     ),
     "one for all": lambda: with_ports(
-        world.make_ensemble(
+        factories.make_ensemble(
             {
                 "a": part(policy="one_for_all", healthcheck=CHECK),
                 "b": part(policy="one_for_all", depends_on=["a"]),
             }
         )
     ),
-    "rest for one": lambda: world.make_ensemble(
+    "rest for one": lambda: factories.make_ensemble(
         {
             "a": part(policy="rest_for_one"),
             "b": part("task", "rest_for_one", depends_on=["a"]),
             "c": part(policy="rest_for_one", depends_on=["a"]),
         }
     ),
-    "supervised": lambda: world.make_ensemble(
+    "supervised": lambda: factories.make_ensemble(
         {"a": part(restart=LIMIT), "b": part(depends_on=["a"], restart=LIMIT), "c": part(restart=LIMIT)},
         supervisor={
             "strategy": "AllForOne",
@@ -66,5 +72,5 @@ SHAPES: dict[str, Callable[[], dict[str, Any]]] = {
         },
         escalation_strategy="teardown",
     ),
-    "waits for room": lambda: world.make_ensemble({"a": large()}),
+    "waits for room": lambda: factories.make_ensemble({"a": large()}),
 }

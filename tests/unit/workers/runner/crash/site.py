@@ -34,8 +34,8 @@ from node.machine.rules.instances import to_public_allocation_id
 from node.machine.services import ledger
 from node.machine.services.kept_containers import REMOVE_UNWANTED
 from node.models import Node
+from tests.support.deployments import factories
 from tests.support.runner import InlineRunner
-from tests.unit.deployments import world
 from tests.unit.workers.runner.crash.engine import FakeEngine, Machine
 from tests.unit.workers.runner.crash.points import Clock, Happened, Memory
 from workers.executors.base import Cause, ExecutionState, ExecutorError
@@ -119,8 +119,8 @@ class Site:
         self.moments: list[Point] | None = None
         self.statuses: dict[str, str] = {}
         self.swallowed = Swallowed()
-        self.node: Node = world.make_node()
-        self.owner: Identity = world.make_owner()
+        self.node: Node = factories.make_node()
+        self.owner: Identity = factories.make_owner()
         # Names of deployments come from it: the same in every run.
         Node.objects.update(peer_id="peer")
         self.node.peer_id = "peer"
@@ -135,7 +135,7 @@ class Site:
 
     def submit(self, tree: dict[str, Any], **asked: Any) -> None:
         """A person deploys something, and is told that it is accepted."""
-        made = world.submit_ensemble(self.node, self.owner, tree, deadline_s=80_000, **asked)
+        made = factories.submit_ensemble(self.node, self.owner, tree, deadline_s=80_000, **asked)
         self.told.deployments.append(made.pk)
         if Node.objects.filter(preferences__has_key=GUEST_HOURS).exists():
             self.tell(made.pk, "fault")

@@ -15,7 +15,7 @@ from deployments.models import Allocation, Deployment
 from node.models import Node
 from tests.integration.docker_rig import wait_for
 from tests.support import runner as run
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.images.base import REFERENCE
@@ -40,9 +40,9 @@ class SteppedSite:
         return self.executors["docker"]
 
     def deploy(self, allocations: dict[str, Any], deadline_s: float | None = None, **root: Any) -> Deployment:
-        tree = world.make_ensemble(allocations, **root)
-        deployment = world.submit_ensemble(
-            self.node, self.owner or world.make_owner(), tree, deadline_s=deadline_s
+        tree = factories.make_ensemble(allocations, **root)
+        deployment = factories.submit_ensemble(
+            self.node, self.owner or factories.make_owner(), tree, deadline_s=deadline_s
         )
         deployment_advance(deployment.pk)
         return deployment
@@ -68,12 +68,12 @@ def get_allocation(deployment: Deployment, name: str) -> Allocation:
 
 def make_container(*command: str, kind: str = "service", **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": REFERENCE, "cmd": list(command)}
-    return world.make_allocation(kind, executor="docker", execution=execution) | more
+    return factories.make_allocation(kind, executor="docker", execution=execution) | more
 
 
 @pytest.fixture
 def site(docker_client: DockerClient) -> Iterator[SteppedSite]:
-    made = SteppedSite(world.make_node())
+    made = SteppedSite(factories.make_node())
     did = made.node.identity.did
     yield made
     for execution in made.docker.list_executions(did):

@@ -26,7 +26,7 @@ from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.message import Message
 from node.models import Node
-from tests.support.beginnings import load_cached_rows
+from tests.support.cached_rows import load_cached_rows
 
 NS = 1_000_000_000
 DAY_NS = 86_400 * NS

@@ -1,4 +1,4 @@
-"""Run a program that hears of no change of the machine's network: `deaf.py PROGRAM ARGUMENT..`.
+"""Run a program that gets no events of network changes: `without_network_events.py PROGRAM ARGUMENT..`.
 
 Whenever an address comes or goes, as with every network of containers, Chromium drops what it is about to load, also
 from this machine. It hears of that by netlink, of which the kernel gives it none here.

@@ -16,9 +16,9 @@ from deployments.operations.array.feeder import advance_array
 from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
-TASK = world.make_ensemble({"main": world.make_allocation()})
+TASK = factories.make_ensemble({"main": factories.make_allocation()})
 
 
 def ask(identity: Identity, verb: str, **payload: Any) -> dict[str, Any]:
@@ -67,7 +67,7 @@ class Batch:
         for key in unfinished.filter(running_at=None).values_list("pk", flat=True):
             deployment_advance(key)
             for row in Allocation.objects.filter(deployment=key, status="pending", node__site=""):
-                world.started(row)
+                factories.started(row)
                 deployment_advance(key)
         self.feed(later_s)
 
@@ -76,7 +76,7 @@ class Batch:
         key = self.task(index).deployment_id
         assert key is not None
         row = Allocation.objects.get(deployment=key, current=True)
-        world.report_ended(row, cause or ("exit_code" if code else "completed"), code)
+        factories.report_ended(row, cause or ("exit_code" if code else "completed"), code)
         deployment_advance(key)
 
     def finish(self, *failing: int) -> None:

@@ -12,8 +12,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.models import Bid, BidRequest, Deployment, Part
 from node.models import Node, Peer
+from tests.support.deployments.factories import make_allocation, make_ensemble, submit_ensemble
 from tests.support.rows import create_instance_row
-from tests.unit.deployments.world import make_allocation, make_ensemble, submit_ensemble
 
 COST = {"price": 0.0, "rtt": 0.25, "load": 0.5, "speed": 0.0, "promises": 0.0, "balance": 0.1}
 

@@ -15,7 +15,7 @@ from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router
 from node.models import Node
-from tests.unit.deployments.updating import make_service, run_worker_step
+from tests.support.deployments.updates import make_service, run_worker_step
 
 
 def derive_key(member: str) -> str:

@@ -30,10 +30,10 @@ from node.actors.invocation import invoke
 from node.logger import services as logging_settings
 from node.peers.rules.delivery import Unreachable
 from node.volume.services import record_volume_mount
-from tests.unit.deployments import world
+from tests.support.deployments import factories
+from tests.support.node.hardware import FixedProbe
+from tests.support.node.messaging import Sender
 from tests.unit.dmsweb.conftest import People
-from tests.unit.node.doorway import Sender
-from tests.unit.node.machines import FixedProbe
 from workers.storage.files.store import BundleStore
 
 
@@ -192,7 +192,7 @@ NAMED: dict[str, dict[str, Any]] = {
     "/notice/": {"id": 1, "name": "hook", "secreturl": "http://127.0.0.1:9/"},
     "/notice/channel/add": {"name": "second"},
 }
-TASK = world.make_ensemble({"hello": world.make_allocation()})
+TASK = factories.make_ensemble({"hello": factories.make_allocation()})
 
 
 def create_rows_of_every_kind(people: People) -> Rows:
@@ -209,9 +209,9 @@ def create_rows_of_every_kind(people: People) -> Rows:
         ("/dms/node/deployment/secret/set", {"Name": "data", "Secret": "value"}),
     ):
         invoke(identity=alice, path=path, payload=payload, source="rest")
-    service = world.make_allocation("service", volumes=["data:/data"])
-    running = world.submit_ensemble(
-        node, alice, world.make_ensemble({"hello": service}, metadata={"name": "web"})
+    service = factories.make_allocation("service", volumes=["data:/data"])
+    running = factories.submit_ensemble(
+        node, alice, factories.make_ensemble({"hello": service}, metadata={"name": "web"})
     )
     deployment_advance(running.pk)
     work.Deployment.objects.update(status="Running", running_at=now)

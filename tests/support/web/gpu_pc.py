@@ -13,8 +13,8 @@ from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import REGISTRY, Call
 from node.machine.services import hardware
 from node.models import Node
+from tests.support.deployments import factories
 from tests.support.gpus.simulation import Simulation
-from tests.unit.deployments import world
 from workers.probes import MachineProbe
 
 if TYPE_CHECKING:
@@ -86,17 +86,17 @@ class Pc:
         return deployment_advance(deployment.pk)
 
     def place(self, ensemble, **options):
-        deployment = world.submit_ensemble(self.node, self.people.identity("alice"), ensemble, **options)
+        deployment = factories.submit_ensemble(self.node, self.people.identity("alice"), ensemble, **options)
         self.advance(deployment)
         return deployment
 
 
 def make_job(gpus, kind="task", **execution):
-    main = world.make_allocation(
+    main = factories.make_allocation(
         kind, executor="docker", execution={"type": "docker", "image": "train:1"} | execution
     )
     main["resources"]["gpus"] = gpus
-    return world.make_ensemble({"main": main})
+    return factories.make_ensemble({"main": main})
 
 
 def list_cards(deployment):

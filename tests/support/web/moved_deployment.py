@@ -14,7 +14,7 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, rec
 from deployments.models import Allocation, AllocationSample, Deployment
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 from tests.unit.dmsweb.conftest import People
 
 WEB = {"type": "docker", "image": "nginx:1.27"}
@@ -54,19 +54,19 @@ def create_moved_deployment(people: People) -> MovedDeployment:
     """Deploy on one of two further machines, and lose that one."""
     Onboarding.objects.filter(node=people.node).update(cpu_centicores=1)
     for _ in range(2):
-        handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
+        handle_node_heartbeat(factories.make_node(), timezone.now(), starting=True)
     volume = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
     node = {
         "allocations": ["web"],
         "failure_recovery": "redeploy",
         "ports": [{"public": 18080, "private": 80, "allocation": "web"}],
     }
-    tree = world.make_ensemble(
-        {"web": world.make_allocation("service", volumes=[volume], executor="docker", execution=WEB)},
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation("service", volumes=[volume], executor="docker", execution=WEB)},
         nodes={"here": node},
         metadata={"name": "shop"},
     )
-    deployment = world.submit_ensemble(people.node, people.identity("bob"), tree)
+    deployment = factories.submit_ensemble(people.node, people.identity("bob"), tree)
     old = _run(deployment, 1)
     long_ago = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s)
     Node.objects.filter(pk=old.node_id).update(last_seen_at=long_ago)
@@ -81,7 +81,7 @@ def create_moved_deployment(people: People) -> MovedDeployment:
 
 def _run(deployment: Deployment, mebibytes: int) -> Allocation:
     deployment_advance(deployment.pk)
-    world.started(deployment.allocations.get())
+    factories.started(deployment.allocations.get())
     assert deployment_advance(deployment.pk) == "Running"
     row = deployment.allocations.get()
     AllocationSample.objects.create(allocation=row, attempt=row.attempt, ram_used_bytes=mebibytes << 20)

@@ -9,7 +9,7 @@ from django.utils import timezone
 from deployments.models import Deployment
 from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
 from deployments.rules.sleep import InstanceActivity
-from tests.unit.deployments.updating import run_until_settled
+from tests.support.deployments.updates import run_until_settled
 
 QUIET = InstanceActivity(0.5)
 

@@ -25,8 +25,8 @@ from deployments.storage.secret.issued_values import issue_instance_secrets
 from deployments.storage.secret.services import store_secret
 from deployments.submission.submitted_file import apply_site_defaults, parse_submitted_file
 from node.models import Node
+from tests.support.deployments import factories
 from tests.support.reports import report_prepared
-from tests.unit.deployments import world
 
 # Translates compose.yaml as `deploy` does, and writes the chunks into a folder. It also runs in release 0.2.0.
 PACK = """
@@ -100,7 +100,7 @@ class Project:
 
     def deploy(self, release: Path | None = None) -> None:
         """Deploy the project, and let it run."""
-        self.key = world.submit_ensemble(self.node, self.owner, self.text(release)).pk  # type: ignore[arg-type]
+        self.key = factories.submit_ensemble(self.node, self.owner, self.text(release)).pk  # type: ignore[arg-type]
         self.settle()
 
     def settle(self) -> None:
@@ -113,13 +113,13 @@ class Project:
         """Do one step of a worker, and say whether there was any."""
         rows = self.deployment.instances.filter(status__in=("pending", "running"))
         for row in rows.filter(status="running", desired="retire"):
-            return world.report_ended(row, "stopped")
+            return factories.report_ended(row, "stopped")
         for row in rows.filter(status="pending", desired="standby", prepared_at=None):
             report_prepared(row)
             return True
         for row in rows.filter(status="pending").exclude(execution_id=""):
             issue_instance_secrets(row)
-            return world.started(row)
+            return factories.started(row)
         later, running = (
             timezone.now() + timedelta(minutes=1),
             list(rows.values_list("execution_id", flat=True)),

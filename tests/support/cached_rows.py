@@ -17,7 +17,7 @@ from capabilities import selectors
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
 from node.actors import actor
-from tests.support.emptying import KEPT
+from tests.support.database_cleanup import KEPT
 
 Made = TypeVar("Made")
 

@@ -25,9 +25,9 @@ from deployments.lifecycle.allocation.services.reports import record_allocation_
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Statement
 from node.models import Node, Peer
 from node.peers.services.peers import upsert_peer
-from tests.unit.deployments import world
-from tests.unit.deployments.played_orchestrator import FakeOrchestrator
-from tests.unit.node.other_site import FakeSite
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.node.fake_site import FakeSite
 
 BEGIN = datetime(2027, 3, 10, 12, tzinfo=UTC)
 HOUR, DAY = 3_600, 86_400
@@ -121,7 +121,9 @@ class PartnerSite:
 
     def guest(self, *names: str, contract: Contract | None = None, **changes: Any) -> FakeOrchestrator:
         """Return one of its deployments on this site, whose services have half a core, 256 MiB and 1 GiB of disk."""
-        tree = world.make_ensemble({name: world.make_allocation("service", **changes) for name in names})
+        tree = factories.make_ensemble(
+            {name: factories.make_allocation("service", **changes) for name in names}
+        )
         tree |= {"contracts": {"c": {"did": contract.did}}} if contract else {}
         return FakeOrchestrator(ensure_peer_identity(self.did), self.node, tree, key=secrets.token_hex(32))
 

@@ -30,9 +30,9 @@ from node.models import Node, Onboarding, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import upsert_remote_node
-from tests.unit.deployments import world
-from tests.unit.node.doorway import LocalSite
-from tests.unit.node.other_site import FakeSite
+from tests.support.deployments import factories
+from tests.support.node.fake_site import FakeSite
+from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
 PORTS = {"one": [{"public": 20001, "private": 80, "protocol": "tcp"}]}
@@ -225,17 +225,17 @@ def register_provider(here: LocalSite, provider: FakeProvider, *paths: str) -> N
 def offer_capacity(here: LocalSite) -> None:
     """Let this site's own node have room."""
     Onboarding.objects.create(
-        node=here.node, cpu_centicores=200, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
+        node=here.node, cpu_centicores=200, ram_bytes=factories.GIB, disk_bytes=10 * factories.GIB
     )
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
 
 
 def submit_deployment(here: LocalSite, **root: Any) -> Deployment:
     tree = {
-        "allocations": {"one": world.make_allocation("service")},
+        "allocations": {"one": factories.make_allocation("service")},
         "nodes": {"n": {"allocations": ["one"], **root.pop("spec", {})}},
     } | root
-    deployment = world.submit_ensemble(here.node, here.root, tree)
+    deployment = factories.submit_ensemble(here.node, here.root, tree)
     deployment_advance(deployment.pk)
     return deployment
 

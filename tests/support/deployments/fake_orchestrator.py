@@ -22,14 +22,14 @@ from deployments.rules.versions import extract_allocations
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.models import Node
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 ID = "ab" * 32
 Tree = dict[str, Any]
 
 
 def part(tree: Tree) -> Tree:
-    ensemble, _ = world.parse_or_refuse(tree)
+    ensemble, _ = factories.parse_or_refuse(tree)
     return serialize_ensemble(extract_ensemble_part(ensemble, list(ensemble.nodes)))
 
 
@@ -69,7 +69,7 @@ class FakeOrchestrator:
     sent: list[PartRequest] = field(default_factory=list)
 
     def bid(self, number: int, *names: str, **more: Any) -> None:
-        whole, _ = world.parse_or_refuse(self.tree)
+        whole, _ = factories.parse_or_refuse(self.tree)
         ensemble = replace(extract_allocations(whole, names), max_runtime_ns=whole.max_runtime_ns)
         respond_to_bid_request(
             self.site,
@@ -109,12 +109,12 @@ class FakeOrchestrator:
         self.hold(*names, number=number)
         self.wish("run", *names, number=number, leased=leased).send()
         for name in names:
-            world.started(self.row(name, number))
+            factories.started(self.row(name, number))
         deployment_advance(self.key)
 
     def stop(self, name: str) -> None:
         self.wish("stop", name).send()
-        world.report_ended(self.row(name), "stopped", None)
+        factories.report_ended(self.row(name), "stopped", None)
         deployment_advance(self.key)
 
     def start(self, name: str, **more: Any) -> None:

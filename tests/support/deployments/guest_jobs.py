@@ -15,14 +15,14 @@ from deployments.remote.messages import AllocateRequest, CommitRequest
 from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Peer
-from tests.unit.deployments import world
+from tests.support.deployments import factories
 
 NUMBERS = count(1)
 
 
 def create_known_site(name: str, **values: Any) -> Identity:
     """Return the identity of a known site."""
-    made = world.make_owner(name)
+    made = factories.make_owner(name)
     made.kind = Identity.Kind.PEER
     made.save()
     Peer.objects.create(did=made.did, name=name, via=Peer.Via.INVITED, **values)
@@ -32,8 +32,8 @@ def create_known_site(name: str, **values: Any) -> Identity:
 def make_container_ensemble(*ports: dict[str, Any], **root: Any) -> dict[str, Any]:
     """Return an ensemble of one container with these public ports."""
     execution = {"type": "docker", "image": "x:1"}
-    tree = world.make_ensemble(
-        {"web": world.make_allocation("service", executor="docker", execution=execution)}, **root
+    tree = factories.make_ensemble(
+        {"web": factories.make_allocation("service", executor="docker", execution=execution)}, **root
     )
     if ports:
         tree["nodes"]["here"]["ports"] = [{"allocation": "web", **port} for port in ports]
@@ -42,7 +42,7 @@ def make_container_ensemble(*ports: dict[str, Any], **root: Any) -> dict[str, An
 
 def request_bid(guest: Identity, tree: dict[str, Any]) -> Bid:
     """Return this site's answer to a bid request."""
-    ensemble, _ = world.parse_or_refuse(tree)
+    ensemble, _ = factories.parse_or_refuse(tree)
     respond_to_bid_request(
         guest, RequestedEnsemble.from_ensemble(ensemble).document(f"{next(NUMBERS):064x}", 1), timezone.now()
     )
@@ -51,7 +51,7 @@ def request_bid(guest: Identity, tree: dict[str, Any]) -> Bid:
 
 def commit_bid(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
     """Commit what was bid for, and start it with the variables that the guest's site tells."""
-    key, document = offer.request.ensemble_id, serialize_ensemble(world.parse_or_refuse(tree)[0])
+    key, document = offer.request.ensemble_id, serialize_ensemble(factories.parse_or_refuse(tree)[0])
     asked = CommitRequest(
         ensemble_id=key, epoch=1, nonce=1, nodes={"here": offer.node.peer_id}, ensemble=document
     )

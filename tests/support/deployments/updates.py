@@ -13,8 +13,8 @@ from deployments.engine.update.changes import start_version_change
 from deployments.lifecycle.version.services import compute_next_version_number, create_version
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
+from tests.support.deployments import factories
 from tests.support.reports import get_due_instance, report_prepared
-from tests.unit.deployments import world
 
 
 def make_service(
@@ -22,14 +22,14 @@ def make_service(
 ) -> dict[str, Any]:
     """Return a container's allocation with these public ports, for `make_service_ensemble`."""
     execution = {"type": "docker", "image": f"web:{version}"}
-    made = world.make_allocation("service", executor="docker", execution=execution, ports=ports, **more)
+    made = factories.make_allocation("service", executor="docker", execution=execution, ports=ports, **more)
     made["resources"]["cpu"] = {"cores": cores}
     return made
 
 
 def make_service_ensemble(**services: dict[str, Any]) -> dict[str, Any]:
     """Return an ensemble with these services on one node."""
-    made = world.make_ensemble(
+    made = factories.make_ensemble(
         {name: {key: value for key, value in one.items() if key != "ports"} for name, one in services.items()}
     )
     made["nodes"]["here"]["ports"] = [
@@ -45,7 +45,7 @@ def change_ensemble(row: Deployment, given: dict[str, Any], *, canary: int = 0) 
     with transaction.atomic():
         deployment = lock_deployment(row.pk)
         assert deployment is not None
-        ensemble = world.parse_or_refuse(given)[0]
+        ensemble = factories.parse_or_refuse(given)[0]
         version = create_version(
             row.pk, compute_next_version_number(deployment), ensemble, author=row.owner.did
         )
@@ -57,14 +57,14 @@ def run_worker_step(row: Deployment) -> bool:
     now, done = timezone.now(), False
     for one in row.instances.filter(node__site="").exclude(status__in=ALLOCATION_TERMINAL):
         if one.desired in UNWANTED:
-            done |= world.report_ended(one, "stopped")
+            done |= factories.report_ended(one, "stopped")
         elif one.desired == "standby" and not one.prepared_at:
             claimed = get_due_instance(one.pk, now)
             assert claimed is not None
             report_prepared(claimed)
             done = True
         elif one.execution_id and one.status == "pending":
-            done |= world.started(one)
+            done |= factories.started(one)
             Allocation.objects.filter(pk=one.pk).update(up_at=now)
     return done
 

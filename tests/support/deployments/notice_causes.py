@@ -18,8 +18,8 @@ from deployments.lifecycle.notice.events import list_events_to_notify, notify_of
 from deployments.models import Deployment, DeploymentEvent
 from deployments.rules.failures import Cause
 from node.notice.models import Notice
-from tests.unit.deployments import updating, world
-from tests.unit.node.doorway import LocalSite
+from tests.support.deployments import factories, updates
+from tests.support.node.messaging import LocalSite
 
 SECRET = "hunter2-of-the-database"
 WHOLE_NODE = {"cpu": {"cores": 2}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
@@ -30,22 +30,22 @@ def start_job(
     here: LocalSite, tree: dict[str, Any], owner: Identity | None = None, **asked: Any
 ) -> Deployment:
     """Submit an ensemble with the name `job`, and let it get as far as it can."""
-    row = world.submit_ensemble(
+    row = factories.submit_ensemble(
         here.node, owner or here.person, tree | {"metadata": {"name": "job"}}, **asked
     )
-    updating.run_until_settled(row)
+    updates.run_until_settled(row)
     return row
 
 
 def make_single_ensemble(kind: str = "task", **changes: Any) -> dict[str, Any]:
     """Return an ensemble with one allocation."""
-    return world.make_ensemble({"one": world.make_allocation(kind, **changes)})
+    return factories.make_ensemble({"one": factories.make_allocation(kind, **changes)})
 
 
 def complete_task(row: Deployment) -> None:
     """Let the only task end well."""
-    world.report_ended(row.allocations.get(), "completed")
-    updating.run_until_settled(row)
+    factories.report_ended(row.allocations.get(), "completed")
+    updates.run_until_settled(row)
 
 
 def crash_allocation(row: Deployment, name: str = "one", times: int = 1) -> None:
@@ -53,20 +53,19 @@ def crash_allocation(row: Deployment, name: str = "one", times: int = 1) -> None
     for _ in range(times):
         allocation = select_allocation_relations(row.instances.filter(name=name).order_by("round")).last()
         assert record_allocation_end(allocation, ExecutionEnd(Cause.EXIT_CODE, f"bad password {SECRET}", 3))
-        updating.run_until_settled(row)
+        updates.run_until_settled(row)
 
 
 def badly_updated(here: LocalSite, **members: Any) -> Deployment:
     """Return a deployment whose second version, with these members, has failed."""
-    row = start_job(here, updating.make_service_ensemble(web=updating.make_service()))
-    updating.change_ensemble(
+    row = start_job(here, updates.make_service_ensemble(web=updates.make_service()))
+    updates.change_ensemble(
         row,
-        updating.make_service_ensemble(web=updating.make_service(2, **members))
-        | {"metadata": {"name": "job"}},
+        updates.make_service_ensemble(web=updates.make_service(2, **members)) | {"metadata": {"name": "job"}},
     )
     deployment_advance(row.pk)
     while not row.instances.filter(version__number=2).exclude(execution_id="").exists():
-        assert updating.run_worker_step(row)
+        assert updates.run_worker_step(row)
         deployment_advance(row.pk)
     crash_allocation(row, "web")
     return row

@@ -1,0 +1,1 @@
+"""Helpers for tests of deployments in the test's own process."""

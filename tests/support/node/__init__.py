@@ -1,0 +1,1 @@
+"""Helpers for tests of a node and its messages to other sites."""

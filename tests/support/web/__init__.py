@@ -1,0 +1,1 @@
+"""Helpers for tests of pages, the REST API, sockets and the command line."""
