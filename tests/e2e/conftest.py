@@ -9,20 +9,9 @@ from playwright.sync_api import Browser
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.live.operations import free_the_disk, onboard_when_free, remove_all_work
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import require
 from tests.support.site import Site, running_site
-
-QUICK_TIMERS = {
-    # Lost terminals are found soon, though not those of a web process that pauses.
-    "DMS_EXEC_LOST_S": "12",
-    "DMS_EXEC_RECHECK_S": "0.4",
-    # Workloads that use too much memory are noticed soon. To look every second would keep a processor busy.
-    "DMS_ALLOCATION_SAMPLE_S": "3",
-    # A built image is listed soon, so that it can go with its module.
-    "DMS_IMAGE_LOOK_S": "5",
-    "DMS_ONBOARD_MIN_SHARE_PERCENT": "1",
-    "DMS_DOWNLOAD_HOSTS": "127.0.0.1",
-}
 
 
 @pytest.fixture(scope="package")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.test_secrets_browser import check_page_layout
+from tests.support.live.page_checks import check_page_layout
 
 VALUE = "s3cr3t-of-the-api"
 

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.test_secrets_browser import check_page_layout
 from tests.support.live.operations import IMAGE
+from tests.support.live.page_checks import check_page_layout
 from tests.support.require import require
 
 # The task of the line `bad` fails until the volume has seen it.

@@ -16,8 +16,8 @@ import pytest
 from capabilities.rules.product import DMS
 from dmsweb.client import Client
 from dmsweb.testbed import release
-from tests.integration.test_containers_upgraded import run_release
 from tests.support.flaky_link import run_flaky_link
+from tests.support.live.earlier_release import run_release
 from tests.support.live.operations import IMAGE
 from tests.support.releases import V0_5, get_release_source
 from tests.support.require import ROOT, require

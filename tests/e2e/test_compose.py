@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from tests.e2e.test_examples import (
+from tests.support.live.allocations import (
     get_allocations,
     get_public_port,
     read_log,

@@ -13,8 +13,8 @@ import pytest
 
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import render_template
-from tests.integration.test_across import get_peer_id, get_placement, get_status
 from tests.support.apps.science import PYTORCH
+from tests.support.multisite.deployments import get_peer_id, get_placement, get_status
 from tests.support.programs import PATIENCE_S, build_image, install, write_script
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, create_testbed

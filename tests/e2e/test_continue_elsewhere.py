@@ -7,7 +7,8 @@ from playwright.sync_api import expect
 
 from dmsweb.client import Client
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.test_results_copies import COPY_TIMERS, IMAGE, wait_for_copies
+from tests.support.live.result_copies import IMAGE, wait_for_copies
+from tests.support.live.timers import COPY_TIMERS
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.workers import run_machines

@@ -13,7 +13,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.integration.test_across import (
+from tests.support.history import list_runs
+from tests.support.multisite.deployments import (
     WEB,
     deploy,
     get_held_resources,
@@ -22,7 +23,6 @@ from tests.integration.test_across import (
     get_status,
     write_ensemble,
 )
-from tests.support.history import list_runs
 from tests.support.services import wait_for
 from tests.support.testbed import create_testbed
 from workers.executors.base import LABEL

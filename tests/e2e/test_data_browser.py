@@ -12,8 +12,8 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, open_window
-from tests.e2e.test_secrets_browser import check_page_layout
 from tests.support.live.operations import IMAGE
+from tests.support.live.page_checks import check_page_layout
 from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(600)

@@ -10,10 +10,10 @@ import httpx
 import psycopg
 import pytest
 
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.support.engine import connect_to_engine
 from tests.support.envelopes import Signer
 from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from tests.e2e.test_examples import read_log
+from tests.support.live.allocations import read_log
 from tests.support.own_engine import run_own_engine
 from tests.support.site import running_site
 from workers.images import base

@@ -12,7 +12,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import docker
 import httpx
 import psutil
 import pytest
@@ -22,6 +21,14 @@ from websockets.typing import Origin
 
 from tests.support.engine import connect_to_engine
 from tests.support.envelopes import make_rest_client
+from tests.support.live.exec_command import (
+    EXEC,
+    is_process_running,
+    list_audit_entries,
+    run_exec,
+    run_exec_with_pipes,
+    start_exec_on_terminal,
+)
 from tests.support.live.operations import (
     deploy,
     get_process,
@@ -31,11 +38,9 @@ from tests.support.live.operations import (
     wait_for_replacement,
     wait_for_status,
 )
-from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 
-EXEC = "/dms/node/allocation/exec"
 LIVES = "trap 'exit 0' TERM; while :; do sleep 0.2; done"
 BLOB_BYTES = 3 << 20
 MIB = 1 << 20
@@ -60,22 +65,6 @@ def name(request: pytest.FixtureRequest, places: dict[str, str]) -> str:
     return f"in-{request.param}"
 
 
-def start_exec_on_terminal(site: Site, *words: str, **size: int) -> TerminalProcess:
-    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home), "TERM": "xterm"}
-    return TerminalProcess([str(ROOT / "dms"), "exec", *words], environment, **size)
-
-
-def run_exec_with_pipes(site: Site, *words: str, data: bytes) -> subprocess.CompletedProcess[bytes]:
-    """Run the program as a shell does, with pipes."""
-    line = [str(ROOT / "dms"), "exec", *words]
-    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
-    return subprocess.run(line, input=data, capture_output=True, timeout=120, env=environment)
-
-
-def run_exec(site: Site, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return site.cli("exec", *words, check=False, stdin=stdin)
-
-
 def ticket(site: Site, deployment: str, *command: str, token: str = "", **more: Any) -> httpx.Response:
     payload = {"EnsembleID": deployment, "Command": list(command)} | more
     with make_rest_client(site, token or site.token) as http:
@@ -93,28 +82,6 @@ def opened(site: Site, path: str, *, token: str = "", origin: str = "") -> Clien
         close_timeout=1,
         compression=None,
     )
-
-
-def is_process_running(name: str, deployment: str, text: str) -> bool:
-    """Say whether a process whose command line holds `text` runs on this machine for the deployment."""
-    if name == "in-docker":
-        engine = docker.from_env()
-        try:
-            (found,) = engine.containers.list(filters={"label": f"dms.deployment={deployment}"})
-            return text in str(found.top()["Processes"])
-        finally:
-            engine.close()
-    return any(
-        text in " ".join(one.info["cmdline"] or ()) and one.info["name"] == text.split()[0]
-        for one in psutil.process_iter(["cmdline", "name"])
-    )
-
-
-def list_audit_entries(site: Site, outcome: str) -> list[dict[str, Any]]:
-    params = {"path": EXEC, "outcome": outcome, "limit": "100"}
-    with make_rest_client(site, site.token) as http:
-        items: list[dict[str, Any]] = http.get("/audit/", params=params).json()["items"]
-    return items
 
 
 def test_exec_pipes_binary_data_and_returns_the_exit_code(site: Site, name: str) -> None:

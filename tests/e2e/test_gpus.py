@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 
 import docker
@@ -13,18 +13,18 @@ import pytest
 
 from dmsweb.launch.doctor.containers import resolve_engine_socket
 from dmsweb.testbed import release
-from tests.integration.test_containers_upgraded import run_release
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import get_traits
 from tests.support.gpus.machines import GAME, GAMING_PC
 from tests.support.gpus.simulation import Simulation
+from tests.support.live.earlier_release import run_release
+from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deployment, lend_machine
 from tests.support.releases import V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("gpus"), pytest.mark.timeout(600)]
-IMAGE = "dms.local/base:1"
 LIST_CARDS = "ls /dev | grep -E 'nvidia[0-9]|dxg'"
 USES_CDI = ENGINE_VARIABLE in os.environ
 
@@ -43,15 +43,6 @@ def simulation(tmp_path_factory):
         wait_for(lambda: get_traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")
     yield machine
     file.unlink()
-
-
-@contextmanager
-def lend_machine(environment):
-    with running_site(environment) as lender, running_site() as borrower:
-        lender.cli("machines", "onboard")
-        lender.cli("capability", "--price", "3600 EUR per GPU")
-        borrower.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
-        yield lender, borrower
 
 
 @pytest.fixture(scope="module")
@@ -82,10 +73,6 @@ def run_script(site, script, *options, **how):
     return site.cli("run", "--yes", *options, IMAGE, "sh", "-c", script, **how)
 
 
-def find_deployment(site, name):
-    return next(row for row in site.read("/deployments/")["items"] if row["name"] == name)
-
-
 def sleep_and_wake(site, while_asleep=lambda: None):
     """Return the cards of both starts of a workspace, as it has written them into its own files."""
     script = f"{LIST_CARDS} >> /cards; exec sleep 9999"
@@ -107,22 +94,6 @@ def read_checks(site):
     # `site.cli` forks, and only a new program reads LD_LIBRARY_PATH.
     report = json.loads(run_release(site, ROOT, "doctor", "--gpu", "--json"))
     return {check["name"]: check for check in report["checks"]}
-
-
-def compare_statements(lender, borrower):
-    lender.cli("costs", "close", borrower.document["did"])
-    (number,) = (statement["ID"] for statement in lender.json("costs", "list")["Statements"])
-    wait_for(
-        lambda: lender.json("costs", "show", number)["State"] == "unpaid", what="both signatures", every_s=2
-    )
-    given, received = (site.cli("costs", "show", number, "--signed").stdout for site in (lender, borrower))
-    assert given == received
-    lines = json.loads(given)["statement"]["lines"]
-    assert any(line["provider"]["seconds"] for line in lines)
-    for line in lines:
-        cards = 2 if line["name"] == "pair" else 1
-        assert line["provider"] == line["requestor"]
-        assert float(line["provider"]["amount"]) == cards * line["provider"]["seconds"]
 
 
 def test_job_sees_only_its_card_and_has_usable_shared_memory(borrower):

@@ -16,7 +16,7 @@ import docker
 import pytest
 import yaml
 
-from tests.integration.test_across import get_peer_id
+from tests.support.multisite.deployments import get_peer_id
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed

@@ -11,8 +11,8 @@ import pytest
 
 from node.volume.person_keys import derive_keeper_folder
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.test_gpus import IMAGE, find_deployment
 from tests.integration.docker_registry import push, run_registry
+from tests.support.live.gpu_lending import IMAGE, find_deployment
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import running_site

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.support.guide import (
     Command,
     clean_output,
@@ -21,6 +20,7 @@ from tests.support.guide import (
     write_outputs,
 )
 from tests.support.live.operations import free_the_disk, onboard_when_free, remove_all_work
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import ROOT, require
 from tests.support.site import Site, running_site
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.test_service import SERVICE, get_only_container
 from tests.support.backups import S3_KEYS, make_minio_environment
+from tests.support.live.service import SERVICE, get_only_container
 from tests.support.machine import NETWORK, Machine, boot_machines
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.e2e.test_kills import *  # noqa: F403 - its fixtures and tests, which use the `site` below
 from tests.support.live import operations
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import run_postgres
 from tests.support.site import Site, running_site
 

@@ -13,9 +13,16 @@ import pytest
 
 from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import WEB, deploy, get_peer_id, get_status, shut_down, write_ensemble
 from tests.support.engine_machines import BEYOND, INTERNET_NAME, run_name_server
 from tests.support.leftovers import list_leftovers
+from tests.support.multisite.deployments import (
+    WEB,
+    deploy,
+    get_peer_id,
+    get_status,
+    shut_down,
+    write_ensemble,
+)
 from tests.support.namespaces import MOCK_PORT, Mock, Namespace
 from tests.support.require import require
 from tests.support.services import wait_for

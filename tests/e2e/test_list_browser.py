@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.test_secrets_browser import check_page_layout
 from tests.support.live.operations import IMAGE
+from tests.support.live.page_checks import check_page_layout
 from tests.support.require import require
 
 SMALL = ("--cpu", "0.1", "--ram", "64MiB", "--disk", "100MiB")

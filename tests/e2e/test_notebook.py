@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Locator, expect
 
 from tests.e2e.browser import Visitor, open_window, wait_for_deployment_page
-from tests.e2e.test_open_elsewhere import sites as sites  # noqa: PLC0414 - a fixture
 from tests.support.engine import connect_to_engine
+from tests.support.live.notebook import open_notebook, sign_up
 from tests.support.live.operations import onboard_when_free, shut_down
+from tests.support.live.site_pair import sites as sites  # noqa: PLC0414 - a fixture
 from tests.support.services import wait_for
 from tests.support.site import Site
 from workers.images.base_files import build_host_tools_layer, list_shared_libraries
@@ -83,16 +84,6 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         engine.close()
 
 
-def sign_up(window: Visitor, name: str, role: str) -> Page:
-    """Accept an invitation as somebody who is new here."""
-    window.page.goto(window.site.json("user", "invite", "--role", role)["link"])
-    window.page.get_by_label("Name").fill(name)
-    window.page.get_by_label("Password").fill("a notebook for everybody")
-    window.page.get_by_role("button", name="Create my account").click()
-    window.page.wait_for_selector(".avatar-button")
-    return window.page
-
-
 def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
     """Deploy with the template, shared with a team, and return the id when it runs."""
     page = window.open("/")
@@ -107,16 +98,6 @@ def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
         page.get_by_role("button", name="Deploy", exact=True).click()
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
     return wait_for_deployment_page(page)
-
-
-def open_notebook(window: Visitor, deployment: str) -> Page:
-    """Open the notebook with its button."""
-    page = window.open(f"/deployments/{deployment}/")
-    with window.context.expect_page() as found:
-        page.get_by_role("link", name="Open port 8888 of main").click()
-    lab: Page = found.value
-    lab.wait_for_url("**/lab*")
-    return lab
 
 
 @pytest.mark.parametrize("place", [pytest.param("here", marks=pytest.mark.soak), "on a joined site"])

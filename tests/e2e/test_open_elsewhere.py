@@ -7,47 +7,26 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.test_forward import SERVES, exchange_data, forward_port
 from tests.support.engine import connect_to_engine
 from tests.support.envelopes import make_rest_client
-from tests.support.live.operations import (
-    IMAGE,
-    deploy,
-    make_ensemble,
-    onboard_when_free,
-    shut_down,
-    wait_for_status,
-)
+from tests.support.live.forwarding import SERVES, exchange_data, forward_port
+from tests.support.live.operations import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.site_pair import sites
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 from workers.images.base_files import build_host_tools_layer, list_shared_libraries
+
+__all__ = ["sites"]
 
 pytestmark = pytest.mark.xdist_group("open_elsewhere")
 BLOB_BYTES = 20 << 20
-
-
-@pytest.fixture(scope="module")
-def sites() -> Iterator[tuple[Site, Site]]:
-    """One that orchestrates and has nothing to offer, and one that provides."""
-    connect_to_engine().close()
-    with ExitStack() as stack:
-        made = [stack.enter_context(running_site(start=False, migrated=True)) for _ in range(2)]
-        with ThreadPoolExecutor(2) as pool:
-            list(pool.map(lambda site: site.up(), made))
-        asking, providing = made
-        onboard_when_free(providing)
-        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
-        providing.cli("join", link, "--yes")
-        yield asking, providing
 
 
 @pytest.fixture(scope="module")

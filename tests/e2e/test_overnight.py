@@ -17,11 +17,11 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from dmsweb.testbed import release
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.test_gpus import IMAGE, compare_statements, find_deployment, lend_machine
-from tests.integration.test_containers_upgraded import run_release
 from tests.support.apps.science import PYTORCH
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
+from tests.support.live.earlier_release import run_release
+from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deployment, lend_machine
 from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
 from tests.support.services import wait_for

@@ -28,7 +28,7 @@ from dmsweb.client import (
 )
 from dmsweb.client.transport import Transport
 from dmsweb.testbed import release
-from tests.integration.test_containers_upgraded import run_release
+from tests.support.live.earlier_release import run_release
 from tests.support.releases import V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.site import Site, running_site

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.test_released import CHECK_S, run_release_check
+from tests.support.live.release_checks import CHECK_S, run_release_check
 from tests.support.releases import V0_1, V0_2
 
 

@@ -8,23 +8,17 @@ import socket
 import pytest
 
 from dmsweb.client import Client
+from tests.support.live.result_copies import IMAGE, TRAINING, list_copies, wait_for_copies
+from tests.support.live.timers import COPY_TIMERS
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
-IMAGE = "dms.local/base:1"
-COPY_TIMERS = {"DMS_RESULTS_COPY_S": "2", "DMS_RESULTS_SETTLE_S": "0.5", "DMS_DISK_CHECK_S": "1"}
 SETTINGS = {
     "https": {"DMS_TLS": "self", "DMS_P2P": "off"},
     "libp2p": {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none"},
 }
-# It replaces its checkpoint atomically, and keeps writing a file that is never complete.
-TRAINING = """
-mkdir out; head -c 3000000 /dev/urandom >out/weights; md5sum <out/weights >out/weights.md5
-exec 3>out/unfinished; i=0
-while :; do i=$((i+1)); echo $i >next; mv next out/epoch; head -c 10 /dev/zero >&3; sleep 0.1; done
-"""
 
 
 @pytest.fixture(scope="module", params=SETTINGS)
@@ -47,19 +41,6 @@ def sites(request):
 
 def list_snapshots(site) -> list:
     return list(site.home.glob("work/volumes/*/.files/snapshots/*"))
-
-
-def list_copies(site) -> set[str]:
-    return {marker.parent.name for marker in site.home.glob("work/volumes/*/.files/bundles/*/transient")}
-
-
-def wait_for_copies(site, count: int) -> None:
-    """Wait for so many new copies."""
-    earlier, seen = list_copies(site), set()
-    # A bundle is marked just before its row is written, so only the next one proves that it has become a copy.
-    wait_for(
-        lambda: seen.update(list_copies(site) - earlier) or len(seen) > count, what="copies", timeout_s=90
-    )
 
 
 def test_copy_serves_downloads_while_the_lender_is_off(sites, tmp_path):

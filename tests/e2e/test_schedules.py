@@ -13,7 +13,6 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.test_secrets_browser import check_page_layout
 from tests.support.examples import is_soak
 from tests.support.live.operations import (
     IMAGE,
@@ -22,6 +21,7 @@ from tests.support.live.operations import (
     query_column,
     wait_for_replacement,
 )
+from tests.support.live.page_checks import check_page_layout
 from tests.support.require import require
 from tests.support.rotation import choose_cases
 from tests.support.services import wait_for

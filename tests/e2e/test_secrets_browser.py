@@ -2,29 +2,14 @@
 
 from __future__ import annotations
 
-import os
-from pathlib import Path
-
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.support.live.operations import IMAGE
+from tests.support.live.page_checks import check_page_layout
 from tests.support.require import require
 
 VALUE = "s3cr3t-of-the-browser"
-
-
-def check_page_layout(window: Visitor, name: str) -> None:
-    """Nothing is too wide or hard to read. Keep pictures where somebody wants to look at them (DMS_PICTURES)."""
-    for theme in ("light", "dark"):
-        window.page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
-        for width in (1440, 390):
-            window.page.set_viewport_size({"width": width, "height": 900})
-            assert window.overflow() <= 0
-            assert window.violations() == []
-            if folder := os.environ.get("DMS_PICTURES"):
-                window.page.screenshot(path=str(Path(folder) / f"{name}-{width}-{theme}.png"), full_page=True)
-    window.page.set_viewport_size({"width": 1440, "height": 900})
 
 
 def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from dmsweb.testbed import release
+from tests.support.live.service import SERVICE, get_only_container
 from tests.support.machine import Machine, boot_machines
 from tests.support.releases import V0_1
 from tests.support.require import ROOT, require
@@ -20,17 +21,6 @@ from tests.support.services import wait_for
 
 pytestmark = pytest.mark.timeout(900)
 VERSION = "capabilities/rules/version.py"
-SERVICE = """
-version: V1
-allocations:
-  web:
-    executor: docker
-    type: service
-    resources: {{cpu: {{cores: 0.1}}, ram: {{size: 64MiB}}, disk: {{size: 64MiB}}}}
-    execution: {{type: docker, image: "dms.local/base:1", cmd: [sleep, "3600"]}}
-nodes:
-  one: {{allocations: [web], peer: {peer}}}
-"""
 BROKEN = """from django.db import migrations
 
 
@@ -75,16 +65,6 @@ cat /tmp/said
 def source(machine: Machine, *arguments: str, check: bool = True) -> Any:
     """Run the command of the checkout, as somebody does who installs from it."""
     return machine.run("env", "PYTHONDONTWRITEBYTECODE=", str(ROOT / "dms"), *arguments, check=check)
-
-
-def get_only_container(machine: Machine) -> str:
-    """Return the id of the machine's container. After each start, a node tries its firewall with three more."""
-
-    def alone() -> str:
-        running = machine.run("docker", "ps", "-q").stdout.split()
-        return running[0] if len(running) == 1 else ""
-
-    return wait_for(alone, what="a single container", every_s=0.5)
 
 
 class Lab:

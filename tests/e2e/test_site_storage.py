@@ -12,39 +12,15 @@ import pytest
 
 from tests.support.backups import S3_KEYS, serve_s3_bucket
 from tests.support.live.operations import IMAGE, get_node_worker, kill_process, onboard_when_free
+from tests.support.live.storage_task import WAIT_S, run_printing_task
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 from tests.support.workers import run_machines
 
 pytestmark = pytest.mark.timeout(900)
-WAIT_S = 180
 STATUS = "/dms/storage/status"
 QUICK = S3_KEYS | {"DMS_REMOTE_LOGS_LOOK_S": "2"}
-TASK = """version: V1
-allocations:
-  job:
-    type: task
-    executor: docker
-    resources: {{cpu: {{cores: 0.1}}, ram: {{size: 0.1}}, disk: {{size: 0.1}}}}
-    results: [/tmp/out]
-    execution:
-      type: docker
-      image: {image}
-      cmd: [sh, -c, "mkdir /tmp/out; cat {read} | tee /tmp/out/copy"]
-      files: [{files}]
-nodes:
-  here:
-    allocations: [job]
-"""
-
-
-def run_printing_task(site: Site, folder: Path, name: str, read: str, files: str = "") -> str:
-    """Run a task that prints files and keeps them as its results; return its log."""
-    (file := folder / f"{name}.yaml").write_text(TASK.format(image=IMAGE, read=read, files=files))
-    site.cli("deploy", "-f", str(file), "--name", name, "--wait", timeout_s=WAIT_S)
-    wait_for(lambda: site.json("show", name)["status"] == "Completed", timeout_s=WAIT_S, what=name, every_s=1)
-    return site.cli("logs", name).stdout
 
 
 def results(site: Site, name: str, target: Path) -> str:

@@ -4,40 +4,23 @@ from __future__ import annotations
 
 import os
 import subprocess
-from contextlib import ExitStack, contextmanager
 
 import httpx
 import pytest
 
-from tests.e2e.test_forward import forward_port
-from tests.support.live.operations import (
-    IMAGE,
-    call,
-    deploy,
-    get_deployment_info,
-    make_ensemble,
-    onboard_when_free,
-    shut_down,
-    wait_for_status,
+from tests.support.live.forwarding import forward_port
+from tests.support.live.operations import IMAGE, call, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.sleep import (
+    format_timeline,
+    request_whole_core,
+    run_quick_sleep_sites,
+    wait_until_asleep,
 )
 from tests.support.services import wait_for
-from tests.support.site import running_site
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("sleep")]
-QUICK_SLEEP_TIMERS = {"DMS_ALLOCATION_SAMPLE_S": "2", "DMS_DEMAND_LOOK_S": "2"}
 # Each start adds a letter to a file of the container.
 COUNTS_STARTS = "trap exit TERM; printf x >> /tmp/starts; httpd -f -p 8000 -h /tmp & wait"
-
-
-@contextmanager
-def run_quick_sleep_sites():
-    """Give a site that offers nothing yet, and one that lends it a core."""
-    with ExitStack() as stack:
-        asking, providing = (stack.enter_context(running_site(QUICK_SLEEP_TIMERS)) for _ in range(2))
-        onboard_when_free(providing)
-        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
-        providing.cli("join", link, "--yes")
-        yield asking, providing
 
 
 @pytest.fixture(scope="module")
@@ -46,31 +29,9 @@ def sites():
         yield made
 
 
-def is_asleep(site, key):
-    shown = site.read(f"/deployments/{key}/")
-    assert shown["status"] != "Failed", shown["reason"]
-    return shown["status"] == "Completed" and shown["asleep_at"]
-
-
-def wait_until_asleep(site, key):
-    wait_for(lambda: is_asleep(site, key), timeout_s=180, what="its sleep", every_s=1)
-
-
-def format_timeline(site, key):
-    return "\n".join(
-        f"{event['at'][11:23]} {event['text']}" for event in get_deployment_info(site, key)["Events"]
-    )
-
-
 def curl(site, token):
     words = ["curl", "-sS", "--noproxy", "*", "-m", "200", "--oauth2-bearer", token, f"{site.url}/starts"]
     return subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
-
-
-def request_whole_core():
-    job = make_ensemble("trap exit TERM; sleep 600 & wait")
-    job["allocations"]["one"]["resources"]["cpu"] = {"cores": 1}
-    return job
 
 
 def test_http_ssh_and_forward_each_wake_the_container_with_its_files(sites, tmp_path, monkeypatch):

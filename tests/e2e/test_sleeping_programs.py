@@ -12,19 +12,11 @@ from openai import OpenAI
 from playwright.sync_api import expect
 
 from tests.e2e.browser import open_window, wait_for_deployment_page
-from tests.e2e.test_notebook import open_notebook, sign_up
-from tests.e2e.test_sleep import (
-    QUICK_SLEEP_TIMERS,
-    format_timeline,
-    is_asleep,
-    request_whole_core,
-    run_quick_sleep_sites,
-    wait_until_asleep,
-)
 from tests.support.apps.editors import CODE_SERVER, JUPYTERLAB
 from tests.support.apps.installed import GGUF_FILE
 from tests.support.apps.models import LLAMA_CPP
 from tests.support.apps.uses import Editor, mark_unless_in_rotation
+from tests.support.live.notebook import open_notebook, sign_up
 from tests.support.live.operations import (
     call,
     deploy,
@@ -34,6 +26,14 @@ from tests.support.live.operations import (
     onboard_when_free,
     shut_down,
     wait_for_status,
+)
+from tests.support.live.sleep import (
+    QUICK_SLEEP_TIMERS,
+    format_timeline,
+    is_asleep,
+    request_whole_core,
+    run_quick_sleep_sites,
+    wait_until_asleep,
 )
 from tests.support.services import wait_for
 from tests.support.site import running_site

@@ -17,9 +17,9 @@ import httpx
 import pytest
 import yaml
 
-from tests.integration.test_across import get_peer_id, get_placement, get_status
 from tests.support import shop_images
 from tests.support.leftovers import list_leftovers, list_routers, read_private_keys
+from tests.support.multisite.deployments import get_peer_id, get_placement, get_status
 from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.services import wait_for

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_ssh import STAYS, Computer
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.ssh import STAYS, Computer
 from tests.support.programs import build_image
 from tests.support.require import require
 from tests.support.services import wait_for

@@ -20,8 +20,6 @@ from dmsweb.cli.ssh.sharing import SERVERS_MAX, SUSPEND_S
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
-from tests.e2e.test_sleep import QUICK_SLEEP_TIMERS, wait_until_asleep
-from tests.e2e.test_ssh import SERVER, STAYS, Computer, check_commands, is_listening
 from tests.support.live.operations import (
     call,
     deploy,
@@ -31,6 +29,8 @@ from tests.support.live.operations import (
     shut_down,
     wait_for_status,
 )
+from tests.support.live.sleep import QUICK_SLEEP_TIMERS, wait_until_asleep
+from tests.support.live.ssh import SERVER, STAYS, Computer, check_commands, is_listening
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 

@@ -19,7 +19,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.test_exec import (
+from tests.support.live.exec_command import (
     is_process_running,
     list_audit_entries,
     run_exec,

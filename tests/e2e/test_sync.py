@@ -9,9 +9,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.test_other_systems import run_as_on_macos
-from tests.e2e.test_ssh import STAYS, Computer
+from tests.support.live.macos import run_as_on_macos
 from tests.support.live.operations import IMAGE, deploy, make_ensemble, shut_down, wait_for_status
+from tests.support.live.ssh import STAYS, Computer
 from tests.support.services import wait_for
 
 MIB = 1 << 20

@@ -19,9 +19,9 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 

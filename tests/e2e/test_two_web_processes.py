@@ -25,9 +25,9 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
 from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.sockets.watch import ACCESS_ENDED
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import ROOT, Site, running_site
 

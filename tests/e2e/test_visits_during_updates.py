@@ -13,8 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.e2e.test_forward import forward_port
-from tests.e2e.test_open_elsewhere import sites as sites
+from tests.support.live.forwarding import forward_port
 from tests.support.live.operations import (
     call,
     deploy,
@@ -24,6 +23,7 @@ from tests.support.live.operations import (
     shut_down,
     wait_for_status,
 )
+from tests.support.live.site_pair import sites as sites
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.web_service import PORT, build_web_image

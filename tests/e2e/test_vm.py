@@ -17,9 +17,9 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, open_window
-from tests.e2e.test_exec import start_exec_on_terminal
 from tests.support import guest
 from tests.support.engine import connect_to_engine
+from tests.support.live.exec_command import start_exec_on_terminal
 from tests.support.live.operations import list_containers, wait_for_status
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_across import WEB, get_peer_id, shut_down, write_ensemble
+from tests.support.multisite.deployments import WEB, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.services import wait_for

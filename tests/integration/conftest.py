@@ -9,8 +9,9 @@ import pytest
 from tests.integration.docker_builds import build
 from tests.integration.docker_rig import machine_image, other, rig
 from tests.integration.vm_rig import guest_files, vm_rig
+from tests.support.multisite.deployments import is_idle
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
+from tests.support.testbed import Bed
 
 __all__ = ["build", "guest_files", "machine_image", "other", "rig", "vm_rig"]
 
@@ -25,9 +26,3 @@ def idle(testbed: Bed) -> Bed:
     for site in testbed.sites:
         wait_for(functools.partial(is_idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
     return testbed
-
-
-def is_idle(site: BedSite) -> bool:
-    """Say whether every deployment of a site has ended."""
-    rows = site.read("/deployments/")["items"]
-    return all(row["status"] in {"Completed", "Failed"} for row in rows)

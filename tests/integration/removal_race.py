@@ -24,7 +24,7 @@ def main():
     from dmsweb.database.schema import migrate_if_needed
     from node.outside import OUTSIDE
     from tests.support.deployments import factories
-    from tests.unit.deployments.lifecycle.nodes.test_giving_up import mark_lost, remove_node, start_on_node
+    from tests.support.deployments.node_removal import mark_lost, remove_node, start_on_node
 
     migrate_if_needed(lambda text: None)
     OUTSIDE.probe = None

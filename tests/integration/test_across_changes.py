@@ -5,15 +5,14 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import docker
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from tests.integration.test_across import (
+from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.deployments import (
     WEB,
     deploy,
     get_held_resources,
@@ -22,63 +21,23 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.services import (
+    PATIENCE_S,
+    REDEPLOY,
+    SERVICE,
+    TALKS,
+    get_allocation_statuses,
+    get_container_sites,
+    list_containers,
+    make_services,
+    pin_to,
+    wait_for_statuses,
+)
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(600)
-TALKS = WEB["execution"] | {"cmd": ["sh", "-c", "trap exit TERM; echo it runs; sleep 900 & wait"]}
-SERVICE = WEB | {"execution": TALKS}
-REDEPLOY = {"failure_recovery": "redeploy"}
-PATIENCE_S = 120
-
-
-def make_services(**nodes: dict[str, Any]) -> dict[str, Any]:
-    """Return an ensemble with one service on each node, of the node's name."""
-    return {
-        "version": "V1",
-        "allocations": dict.fromkeys(nodes, SERVICE),
-        "nodes": {name: {"allocations": [name], **spec} for name, spec in nodes.items()},
-    }
-
-
-def pin_to(site: BedSite) -> dict[str, str]:
-    return {"peer": get_peer_id(site)}
-
-
-def list_containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
-    """Return site, id and start time of a deployment's running containers, by the name of their allocation."""
-    found: dict[str, list[tuple[str, str, str]]] = {}
-    for site in bed.sites:
-        with closing(docker.DockerClient(site.docker)) as engine:
-            marked = {"label": [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]}
-            for one in engine.containers.list(filters=marked, ignore_removed=True):
-                name = one.labels[f"{LABEL}.allocation"].partition("~")[0].rpartition(".")[2]
-                found.setdefault(name, []).append((site.name, one.id, one.attrs["State"]["StartedAt"]))
-    return found
-
-
-def get_container_sites(bed: Bed, key: str) -> dict[str, list[str]]:
-    return {name: [one[0] for one in found] for name, found in list_containers(bed, key).items()}
-
-
-def get_allocation_statuses(site: BedSite, key: str) -> dict[str, str]:
-    """Return the status of each allocation, as people see it."""
-    rows = site.ask("/dms/node/deployment/info", ID=key)["Allocations"]
-    return {row["name"].rpartition(".")[2]: row["status"] for row in rows}
-
-
-def wait_for_statuses(site: BedSite, key: str, **wanted: str) -> None:
-    """Wait until a deployment is Running, and these allocations have these statuses."""
-    wait_for(
-        lambda: (
-            wanted.items() <= get_allocation_statuses(site, key).items()
-            and get_status(site, key) == "Running"
-        ),
-        what=str(wanted),
-        timeout_s=PATIENCE_S,
-    )
 
 
 def stays(bed: Bed, *keys: str) -> None:

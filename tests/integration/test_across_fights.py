@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.test_across import (
+from tests.support.multisite.deployments import (
     SLEEP,
     ask_site,
     deploy,
@@ -22,7 +22,7 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.integration.test_across_kills import make_pinned_ensemble, read_newest_deployment, wait_for_phase
+from tests.support.multisite.phases import make_pinned_ensemble, read_newest_deployment, wait_for_phase
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 

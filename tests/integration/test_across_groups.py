@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_across import get_peer_id, get_status
-from tests.integration.test_across_changes import PATIENCE_S, get_container_sites, list_containers
-from tests.integration.test_across_updates import bed as bed
 from tests.support.history import Run, list_runs
+from tests.support.multisite.deployments import get_peer_id, get_status
+from tests.support.multisite.services import PATIENCE_S, get_container_sites, list_containers
+from tests.support.multisite.updates import bed as bed
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed

@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import json
 import os
-import sqlite3
 import subprocess
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import (
-    WEB,
+from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.deployments import (
     deploy,
     get_held_resources,
     get_peer_id,
@@ -30,13 +27,17 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.phases import (
+    PHASES,
+    make_pinned_ensemble,
+    read_newest_deployment,
+    wait_for_phase,
+)
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
+from tests.support.testbed import Bed
 from workers.executors.base import LABEL
 
-PHASES = ("Preparing", "Committing", "Provisioning", "Running", "ShuttingDown")
 WHO = ("orchestrator", "provider", "both", "link")
 # Those that differ most from each other; DMS_KILLS=all makes every one of them.
 CHOSEN = [
@@ -53,42 +54,6 @@ else:
     CASES = rotate(CHOSEN, 3, others=pytest.mark.soak)
 Answer = subprocess.CompletedProcess[str]
 ENDS = {"Running", "Failed", "Completed"}
-
-
-def read_newest_deployment(site: BedSite) -> tuple[str, str] | None:
-    """Return id and status of the newest deployment, straight from the database, without a word to the site."""
-    path = Home(site.home).path("db", "dms.sqlite3")
-    with sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=5) as link:
-        row = link.execute(
-            "SELECT id, status FROM deployments_deployment ORDER BY created_at DESC LIMIT 1"
-        ).fetchone()
-    return (row[0], row[1]) if row else None
-
-
-def wait_for_phase(site: BedSite, phase: str, known: str) -> tuple[str, str]:
-    """Return id and status of the new deployment as soon as it is in `phase`, or beyond it."""
-    after = set(PHASES[PHASES.index(phase) :]) | {"Failed", "Completed"}
-
-    def there() -> tuple[str, str] | None:
-        row = read_newest_deployment(site)
-        return row if row and row[0] != known and row[1] in after else None
-
-    return wait_for(there, what=phase, timeout_s=60, every_s=0.003)  # type: ignore[return-value]
-
-
-def make_pinned_ensemble(provider: str) -> dict[str, Any]:
-    """Return one container that is pinned to a site."""
-    return {
-        "version": "V1",
-        "allocations": {"web": WEB},
-        "nodes": {
-            "n": {
-                "allocations": ["web"],
-                "peer": provider,
-                "ports": [{"public": 0, "private": 80, "allocation": "web"}],
-            }
-        },
-    }
 
 
 def killing(bed: Bed, who: str) -> Callable[[], None]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from tests.integration.test_across import (
+from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.deployments import (
     WEB,
     deploy,
     get_held_resources,
@@ -15,7 +16,6 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.support.history import find_overlapping_runs, list_runs
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
 from workers.executors.base import LABEL

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.conftest import is_idle
 from tests.support.examples import is_soak
+from tests.support.multisite.deployments import is_idle
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 

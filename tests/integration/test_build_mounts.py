@@ -11,7 +11,7 @@ from docker import DockerClient
 from deployments.spec.formats.bundle import CACHES_VOLUME
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
-from tests.integration.test_docker_build import build_and_run
+from tests.support.executors.built_images import build_and_run
 from workers.executors.base import ExecutorError
 from workers.images.base import REFERENCE
 from workers.images.building import caches

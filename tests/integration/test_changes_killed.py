@@ -23,7 +23,7 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import (
+from tests.support.multisite.deployments import (
     WEB,
     deploy,
     get_held_resources,
@@ -33,7 +33,7 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.integration.test_across_changes import get_container_sites, list_containers
+from tests.support.multisite.services import get_container_sites, list_containers
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -13,10 +10,11 @@ import redis
 
 from dmsweb.celery import app
 from dmsweb.testbed import release
+from tests.support.live.earlier_release import run_release
 from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
 from tests.support.services import run_redis, wait_for
-from tests.support.site import UP_TIMEOUT_S, running_site
+from tests.support.site import running_site
 
 pytestmark = pytest.mark.timeout(900)
 SERVICE = {
@@ -36,12 +34,6 @@ invoke(identity=leaving.owner, path="/dms/node/deployment/shutdown", payload={"I
 app.loader.import_default_modules()
 print(*app.tasks)
 """
-
-
-def run_release(site, source, *arguments, module="dmsweb.cli"):
-    environment = os.environ | site.environment | {"DMS_HOME": str(site.home), "PYTHONPATH": str(source)}
-    command = [sys.executable, "-P", "-m", module, *arguments]
-    return subprocess.check_output(command, cwd=source, env=environment, text=True, timeout=UP_TIMEOUT_S)
 
 
 @pytest.mark.ci

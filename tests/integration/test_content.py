@@ -19,8 +19,8 @@ from docker import DockerClient
 from docker.models.containers import Container
 
 from tests.integration.docker_registry import Registry, run_registry
-from tests.integration.test_across import get_peer_id
-from tests.integration.test_workers import onboard_machine
+from tests.support.multisite.deployments import get_peer_id
+from tests.support.multisite.worker_machines import onboard_machine
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -11,10 +11,10 @@ import socket
 import pytest
 from minio import Minio
 
-from tests.integration.test_across import WEB, get_peer_id, get_status, write_ensemble
-from tests.integration.test_transfers import list_volume_folders
 from tests.support.backups import S3_KEYS, run_s3_server
 from tests.support.hub import COMMITS, MODELS, TABLE, TOKEN, run_hub
+from tests.support.multisite.deployments import WEB, get_peer_id, get_status, write_ensemble
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.timeout(900)

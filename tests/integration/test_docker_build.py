@@ -13,9 +13,9 @@ from deployments.storage.image.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman
+from tests.support.executors.built_images import build_and_run
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.container import BUILD_SUFFIX
-from workers.executors.order import ExecutionRequest
 from workers.images.base import REFERENCE
 from workers.images.checks import find_engine_image
 
@@ -28,13 +28,6 @@ RUN echo built with $WORD >&2; ls -A /app > list; echo $SAID > said
 ENTRYPOINT ["sh", "-c"]
 ONBUILD RUN echo "$SAID" > /triggered
 """
-
-
-def build_and_run(rig: Rig, request: ExecutionRequest) -> tuple[str, str]:
-    """Start it; return what the build wrote, and what the container wrote."""
-    rig.docker.start(request)
-    assert rig.ended(request.execution_id).cause is Cause.COMPLETED
-    return rig.text(request.execution_id, "stderr"), rig.text(request.execution_id, "stdout")
 
 
 def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(

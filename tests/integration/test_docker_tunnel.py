@@ -16,7 +16,7 @@ import pytest
 from deployments.spec.ensemble.model import ExpectedResponse
 from dmsweb.launch.doctor import containers
 from tests.integration.docker_rig import Rig, wait_for
-from tests.integration.test_health_asked import SERVE, check_health_once
+from tests.support.executors.health import SERVE, check_health_once
 from tests.support.own_engine import run_own_engine
 from workers.executors.base import ExecutorError
 

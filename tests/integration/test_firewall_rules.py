@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from tests.integration.test_across import WEB, deploy, get_peer_id, shut_down, write_ensemble
+from tests.support.multisite.deployments import WEB, deploy, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
 from tests.support.releases import V0_2, get_release_source
 from tests.support.services import wait_for

@@ -16,27 +16,15 @@ import pytest
 from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
+from tests.support.executors.health import LIMIT_S, SERVE, check_health_once
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.commands import CommandTimeoutError
 from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
 from workers.runner.health.connection import ForeignAddressError, require_local_bridge
 
-LIMIT_S = 20.0  # of one question here: a loaded machine answers late, a hostile one never
-SERVE = 'mkdir /tmp/w && cd /tmp/w && echo "$BODY" > health && exec httpd -f -p 8080 -h /tmp/w'
 OK = "HTTP/1.1 200 OK\\r\\n"
 # What answers every connection with the output of a command.
 TRICK = 'printf %s "$ANSWER" > /tmp/answer; chmod 755 /tmp/answer; exec nc -ll -p 8080 -e sh /tmp/answer'
-
-
-def check_health_once(
-    rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: Any
-) -> HealthCheckResult:
-    """Ask the container once."""
-    spec = HealthcheckSpec(**check)
-    address = rig.docker.inspect(execution_id).priv_addr
-    return run_health_check(
-        HealthCheckTarget(execution_id, "a", "web", spec), rig.docker, address, timeout_s=timeout_s
-    )
 
 
 def tricky(rig: Rig, answer: str) -> str:

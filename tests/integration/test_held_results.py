@@ -23,10 +23,10 @@ from deployments.rules import states
 from deployments.storage.files.services import load_recorded_results
 from node.machine.services.ledger import ledger
 from node.models import Node
-from tests.integration.test_log_to_its_end import executor, node
-from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner as run
 from tests.support.deployments import factories
+from tests.support.executors.each_executor import executor, node
+from tests.support.executors.waiting import has_ended, wait_until
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.runner.request import get_allocation_executor

@@ -16,8 +16,8 @@ from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.testbed import release
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.e2e.test_site_storage import run_printing_task
 from tests.support.live.operations import IMAGE, onboard_when_free
+from tests.support.live.storage_task import run_printing_task
 from tests.support.releases import V0_3, V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, run_postgres, wait_for

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +16,7 @@ from deployments.rules import states
 from node.models import Node
 from tests.support import runner as run
 from tests.support.deployments import factories
+from tests.support.executors.each_executor import executor, node
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors import registry
@@ -24,28 +24,12 @@ from workers.images.base import REFERENCE
 from workers.streams.log import reader, storage
 from workers.streams.log.source import AllocationLogs
 
+__all__ = ["executor", "node"]
+
 pytestmark = pytest.mark.django_db(transaction=True)
 GO = "while [ ! -e /tmp/go ]; do sleep 0.1; done"
 LINES = 60_000
 WRITTEN = b"".join(b"%d\n" % number for number in range(1, LINES + 1))
-
-
-@pytest.fixture(params=["docker", "process"])
-def executor(request: pytest.FixtureRequest) -> str:
-    require("docker" if request.param == "docker" else "cgroup")
-    return str(request.param)
-
-
-@pytest.fixture
-def node() -> Iterator[Node]:
-    made = factories.make_node()
-    yield made
-    for executor in registry.get_executors(made.identity.did).values():
-        for execution in executor.list_executions(made.identity.did):
-            executor.remove(execution.execution_id)
-        for deployment in executor.list_deployments(made.identity.did):
-            executor.remove_deployment(deployment)
-        executor.keep_spare_network(wanted=False)
 
 
 def started(node: Node, executor: str, kind: str, script: str) -> Allocation:

@@ -18,9 +18,9 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import require_running_testbed
-from tests.integration.test_across import get_held_resources, get_status
-from tests.integration.test_transfers import list_volume_folders
 from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.multisite.deployments import get_held_resources, get_status
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dmsweb.testbed import release
-from tests.integration.test_containers_upgraded import run_release
+from tests.support.live.earlier_release import run_release
 from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
 from tests.support.services import create_postgres_database, run_postgres

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
@@ -21,6 +20,7 @@ from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support import runner as run
 from tests.support.deployments import factories
+from tests.support.executors.waiting import WAIT_S, has_ended, wait_until
 from tests.support.require import require
 from workers.executors import registry
 from workers.executors.base import ExecutionState
@@ -29,7 +29,6 @@ from workers.runner.sync import NodeRunner
 from workers.streams.log.source import AllocationLogs, get_allocation_log_folder
 
 pytestmark = pytest.mark.django_db(transaction=True)
-WAIT_S = 30
 
 
 @pytest.fixture
@@ -52,19 +51,6 @@ def deploy(node: Node, kind: str, *words: str) -> Allocation:
     deployment = factories.submit_ensemble(node, owner, tree)
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
-
-
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    limit = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < limit, f"never: {what}"
-        time.sleep(0.05)
-
-
-def has_ended(row: Allocation) -> bool:
-    run.collect_execution(row.execution_id)
-    row.refresh_from_db()
-    return row.status in states.ALLOCATION_TERMINAL
 
 
 def status_of(row: Allocation) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.integration.test_secrets import VALUE, find_leaking_files
+from tests.support.live.secret_leaks import VALUE, find_leaking_files
 from tests.support.testbed import Bed, BedSite
 
 IMAGE = "dms.local/base:1"

@@ -18,10 +18,10 @@ from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
-from tests.integration.test_log_to_its_end import executor, node
-from tests.integration.test_reconcile import has_ended, wait_until
 from tests.support import runner
 from tests.support.deployments import factories
+from tests.support.executors.each_executor import executor, node
+from tests.support.executors.waiting import has_ended, wait_until
 from workers.images.base import REFERENCE
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.checkpoints import make_checkpoint

@@ -11,8 +11,8 @@ import docker
 import pytest
 
 from dmsweb.testbed.shell import run_program
-from tests.integration.test_memberships import SUBNET, MemberNode, exchange_names, link_members
 from tests.launcher.newer.running import newer_engine
+from tests.support.multisite.subnet_members import SUBNET, MemberNode, exchange_names, link_members
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.routers import create_mesh, fetch_word, is_echoed

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import json
-import tarfile
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import docker
 
-from tests.integration.test_across import deploy, get_peer_id, write_ensemble
+from tests.support.live.secret_leaks import KEY, VALUE, find_leaking_files
+from tests.support.multisite.deployments import deploy, get_peer_id, write_ensemble
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
+from tests.support.testbed import Bed
 
-VALUE = "s3cr3t-Kx81vQ-of-the-test"
-KEY = "-----BEGIN KEY-----\nbG9uZy1saW5lLW9mLWEta2V5LWluLWJhc2U2NA\n-----END KEY-----\n"
 # The value comes in two pieces, which nobody must see either.
 SCRIPT = (
     "stat -c '%a' /run/secrets/key ~/.ssh ~/.ssh/authorized_keys /etc/signing; cat ~/.ssh/authorized_keys; "
@@ -46,25 +43,6 @@ def ensemble(peer: str) -> dict[str, Any]:
         {"type": "gpg", "secret": "KEY", "dest": "/etc/signing"},
     ]
     return {"allocations": {"job": job}, "nodes": {"there": {"allocations": ["job"], "peer": peer}}}
-
-
-def list_files(folder: Path) -> Iterator[Path]:
-    return (path for path in folder.rglob("*") if path.is_file() and not path.is_symlink())
-
-
-def find_leaking_files(site: BedSite, backup: Path) -> list[str]:
-    """Return the files of a site, and of its backup, that contain a part of a value."""
-    needles = [VALUE.encode(), KEY.splitlines()[1].encode()]
-    found = [
-        str(path) for path in list_files(site.home) if any(needle in path.read_bytes() for needle in needles)
-    ]
-    site.cli("backup", str(backup), "--logs")
-    with tarfile.open(backup) as archive:
-        for member in archive:
-            content = archive.extractfile(member) if member.isfile() else None
-            if content and any(needle in content.read() for needle in needles):
-                found.append(f"backup: {member.name}")
-    return found
 
 
 def test_only_the_workload_gets_the_values(idle: Bed, tmp_path: Path) -> None:

@@ -13,7 +13,10 @@ from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
-from tests.integration.test_take_over import (
+from tests.support import runner as run
+from tests.support import versions
+from tests.support.executors.stepped_site import site
+from tests.support.executors.take_over import (
     CHECK,
     PORTS,
     VersionedDeployment,
@@ -24,9 +27,6 @@ from tests.integration.test_take_over import (
     read_version,
     shop,
 )
-from tests.support import runner as run
-from tests.support import versions
-from tests.support.executors.stepped_site import site
 from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest

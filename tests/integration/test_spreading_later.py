@@ -9,8 +9,8 @@ from typing import Any
 import docker
 import pytest
 
-from tests.integration.test_across import WEB, get_peer_id, shut_down, write_ensemble
 from tests.support import guest
+from tests.support.multisite.deployments import WEB, get_peer_id, shut_down, write_ensemble
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_forward import exchange_data, forward_port
-from tests.e2e.test_ssh import (
+from tests.support.live.forwarding import exchange_data, forward_port
+from tests.support.live.ssh import (
     Computer,
     build_ssh_tools_image,
     check_commands,
@@ -21,8 +21,8 @@ from tests.e2e.test_ssh import (
     check_stop_is_explained,
     list_processes,
 )
-from tests.integration.test_across import WEB, deploy, get_peer_id, get_placement, write_ensemble
-from tests.integration.test_transfers import list_volume_folders
+from tests.support.multisite.deployments import WEB, deploy, get_peer_id, get_placement, write_ensemble
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, create_testbed
 from tests.support.trees import MIB

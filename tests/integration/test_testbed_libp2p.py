@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import json
 import sqlite3
 import time
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ import pytest
 
 from dmsweb.home import Home
 from node.network.admission import REVOCATION
-from tests.integration.test_across import (
+from tests.support.multisite.deployments import (
     ask_site,
     deploy,
     get_peer_id,
@@ -24,7 +23,8 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.integration.test_ended_sites import check_end_and_new_invitation
+from tests.support.multisite.ended_sites import check_end_and_new_invitation
+from tests.support.multisite.revocations import grant_and_revoke, read_revocations
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.p2p.control import SOCKET
@@ -169,23 +169,6 @@ def test_two_disconnected_sites_communicate_through_the_third(bed):
         lambda: relay(two, three) == relay(three, two) == "", timeout_s=60, what="the straight way again"
     )
     wait_for(lambda: two.json("peers", "ping", three.did, check=False).get("RTT"), what="an answer")
-
-
-def grant_and_revoke(site: BedSite) -> str:
-    """Grant something, revoke it and return the token's key."""
-    stranger = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
-    site.cli("cap", "grant", stranger, "/public")
-    (number, *_) = [one["id"] for one in site.json("cap", "list")["items"] if one["subject"] == stranger]
-    before = read_revocations(site)
-    site.cli("cap", "revoke", str(number))
-    (key,) = read_revocations(site) - before
-    return key
-
-
-def read_revocations(site: BedSite) -> set[str]:
-    """Return what a site holds to be revoked, as text."""
-    listed = site.json("actor", "cmd", "/dms/cap/list")["Revoke"]
-    return {json.dumps(token, sort_keys=True) for tokens in listed.values() for token in tokens}
 
 
 def on_the_topic(site: BedSite) -> dict[str, int]:

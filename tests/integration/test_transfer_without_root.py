@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from deployments.rules.states import TransferState
+from tests.support.deployments.volume_copies import VolumeSite
+from tests.support.deployments.volume_copies import place as place  # noqa: PLC0414 - a fixture
 from tests.support.engine import connect_to_engine
 from tests.support.trees import describe_folder, fill_folder
-from tests.unit.deployments.storage.transfer.test_copying import VolumeSite
-from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 
 
 def test_unprivileged_site_copies_volumes_through_containers_and_keeps_owners(

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.people import Person
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
@@ -16,11 +17,6 @@ from tests.support.trees import MIB, describe_folder, fill_folder
 
 pytestmark = pytest.mark.timeout(900)
 LARGE = 48 * MIB
-
-
-def list_volume_folders(site: BedSite, name: str) -> list[Path]:
-    """Return the folders of the volumes of this name, which a provider ends with the key of their person."""
-    return [*site.home.glob(f"work/volumes/*/{name}"), *site.home.glob(f"work/volumes/*/{name}.*")]
 
 
 def equal(name: str, *sites: BedSite) -> bool:

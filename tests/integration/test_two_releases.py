@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.integration.test_across import (
+from tests.support.history import find_overlapping_runs, list_runs
+from tests.support.leftovers import list_routers
+from tests.support.multisite.deployments import (
     WEB,
     deploy,
     get_held_resources,
@@ -22,17 +24,15 @@ from tests.integration.test_across import (
     shut_down,
     write_ensemble,
 )
-from tests.integration.test_across_changes import list_containers
-from tests.integration.test_across_updates import (
+from tests.support.multisite.services import list_containers
+from tests.support.multisite.updates import (
     apply_ensemble,
     list_ledger_lines,
     make_spread_ensemble,
     make_versioned_service,
     wait_until_settled,
 )
-from tests.integration.test_volumes_across import check_volumes_stay_apart
-from tests.support.history import find_overlapping_runs, list_runs
-from tests.support.leftovers import list_routers
+from tests.support.multisite.volumes import check_volumes_stay_apart
 from tests.support.people import Person
 from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, get_release_source
 from tests.support.services import wait_for

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_late_is_not_dead import run_daily_work
-from tests.integration.test_late_is_not_dead import usual_patience as usual_patience
 from tests.support.examples import is_soak
+from tests.support.multisite.daily_work import run_daily_work
+from tests.support.multisite.daily_work import usual_patience as usual_patience
 from tests.support.testbed import create_testbed
 from tests.support.unreliable_engine import Faults, run_unreliable_proxy
 

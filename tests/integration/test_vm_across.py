@@ -9,8 +9,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
-from tests.integration.test_across import fetch_url, get_held_resources, get_peer_id, get_placement
 from tests.support import guest
+from tests.support.multisite.deployments import fetch_url, get_held_resources, get_peer_id, get_placement
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.testbed import Bed

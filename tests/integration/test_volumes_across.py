@@ -6,20 +6,10 @@ import json
 import shutil
 from pathlib import Path
 
+from tests.support.multisite.volumes import check_volumes_stay_apart
 from tests.support.people import Person
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
-
-
-def check_volumes_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:
-    """Two people use one name at a provider, and come back without naming it while their own site has room."""
-    ann, ben = (Person.added(here, name, folder) for name in ("ann", "ben"))
-    for person in (ann, ben):
-        assert person.writes("work", there) == (False, [person.name])
-    for person in (ann, ben):
-        assert person.writes("work") == (True, [person.name] * 2)
-        assert {name: row["site"] for name, row in person.volumes().items()} == {"work": there.did}
-    return ann, ben
+from tests.support.testbed import Bed
 
 
 def test_two_users_have_separate_volumes_at_a_provider(idle: Bed, tmp_path: Path) -> None:

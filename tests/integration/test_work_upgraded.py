@@ -7,8 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_across import deploy, get_held_resources, get_status, shut_down, write_ensemble
-from tests.integration.test_across_changes import (
+from tests.support.multisite.deployments import (
+    deploy,
+    get_held_resources,
+    get_status,
+    shut_down,
+    write_ensemble,
+)
+from tests.support.multisite.services import (
     PATIENCE_S,
     get_allocation_statuses,
     get_container_sites,

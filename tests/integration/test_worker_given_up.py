@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.test_workers_apart import (
+from tests.support.multisite.worker_machines import (
     deploy_ensemble,
     find_running_machines,
     get_node,

@@ -19,14 +19,14 @@ from dmsweb.cli.common.session import Session
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
 from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
-from tests.e2e.test_forward import exchange_data, forward_port
 from tests.support.envelopes import make_rest_client
+from tests.support.live.forwarding import exchange_data, forward_port
 from tests.support.live.operations import IMAGE
+from tests.support.multisite.worker_machines import onboard_machine
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.workers import Machines, run_machines
 
-AMOUNTS = ("--cpu", "1", "--ram", "4GiB", "--disk", "2GiB", "--no-gpu")
 TICKS = 'echo "runs in $(hostname)"; i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.2; done'
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("workers")]
 
@@ -44,14 +44,6 @@ def site() -> Iterator[Machines]:
             onboard_machine(found, "--node", name)
         onboard_machine(found)
         yield found
-
-
-def onboard_machine(site: Machines, *which: str) -> None:
-    wait_for(
-        lambda: site.host.cli("onboard", *AMOUNTS, *which, check=False).returncode == 0,
-        timeout_s=90,
-        what="a free core",
-    )
 
 
 def service(name: str, peer: str, executor: str = "docker", **changes: Any) -> str:

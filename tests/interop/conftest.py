@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
+from tests.support.go_program import GoProgram
 from tests.support.require import require
 
 SOURCE = Path(__file__).parent / "go" / "main.go"
-
-GoProgram = Callable[[Iterable[tuple[str, bytes]]], list[bytes]]
 
 
 @pytest.fixture(scope="session")

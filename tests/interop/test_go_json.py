@@ -13,7 +13,7 @@ from capabilities.rules.gojson import UINT64_MAX, dumpb, loads, quote
 from capabilities.token.rules.tokens import Token
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY, Handle
-from tests.interop.conftest import GoProgram
+from tests.support.go_program import GoProgram
 
 COUNT = 10_000
 MAX_BYTES = 1 << 20

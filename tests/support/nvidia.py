@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from pathlib import Path
+from typing import Any
 
 from workers.executors.docker.nvidia import NvidiaDriver
 
@@ -41,3 +42,7 @@ def emulate_driver(folder: Path, *, real: bool = False) -> NvidiaDriver:
     for name in ("libcuda.so.1", "libnvidia-ml.so.1"):
         (libraries / name).write_text(name)
     return driver
+
+
+def make_gpu_facts(number: int, **fields: Any) -> dict[str, Any]:
+    return {"vendor": "NVIDIA", "uuid": UUIDS[number], "pci_address": ADDRESSES[number]} | fields

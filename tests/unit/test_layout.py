@@ -10,8 +10,8 @@ import pytest
 
 from node.actors.registry import REGISTRY
 from tests.support.require import ROOT
+from tests.support.source_packages import SOURCE_PACKAGES
 
-SOURCE_PACKAGES = ("workers", "deployments", "node", "capabilities", "dmsweb")
 PAGE = (ROOT / "docs/development/architecture.md").read_text(encoding="utf-8")
 GUIDE = (ROOT / "docs/development/contributing.md").read_text(encoding="utf-8")
 # | `/dms/deployment`, `/dms/ensemble` | `deployments/remote` |

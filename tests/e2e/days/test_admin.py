@@ -12,9 +12,9 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, open_window
-from tests.e2e.conftest import QUICK_TIMERS
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import remove_all_work
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site

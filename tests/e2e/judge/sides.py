@@ -17,8 +17,8 @@ from docker import APIClient
 
 from deployments.rules.states import ALLOCATION_TERMINAL
 from tests.e2e.judge.facts import Facts, facts
-from tests.e2e.test_examples import get_allocations, read_log
 from tests.support.engine import connect_to_engine, is_podman
+from tests.support.live.allocations import get_allocations, read_log
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.week.test_training import (
+from tests.support.homes import TIMEOUT_S, open_terminal, pool_homes_behind_routers
+from tests.support.live.timers import SHORT_TIMERS
+from tests.support.live.training import (
     EXAMPLE,
-    SHORT_TIMERS,
     Training,
     copy_image,
     install_card,
     read_readme_command,
     undisturbed_run,
 )
-from tests.support.homes import TIMEOUT_S, open_terminal, pool_homes_behind_routers
 
 __all__ = ["undisturbed_run"]
 pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.require import require
-from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414
+from tests.support.web.people import people as people  # noqa: PLC0414
 
 
 @pytest.fixture(autouse=True, scope="module")

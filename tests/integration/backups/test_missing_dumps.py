@@ -20,11 +20,11 @@ from node.backup.models import BackupRepository, Snapshot
 from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
 from node.notice.models import Notice
-from tests.integration.backups.test_volumes import restore_volume, site
 from tests.support.deployments import factories
 from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
-from tests.unit.deployments.storage.transfer.test_copying import place
+from tests.support.deployments.volume_copies import place
+from tests.support.live.restore import restore_volume, site
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -31,12 +29,12 @@ from node.backup.services import read_site_did_column, record_snapshot
 from node.models import Volume
 from node.notice.models import Notice
 from tests.support import trees
-from tests.support.backups import set_up_repository
 from tests.support.deployments import factories
+from tests.support.deployments.volume_copies import VolumeSite, get_refusal
+from tests.support.deployments.volume_copies import place as place  # noqa: PLC0414 - a fixture
+from tests.support.live.restore import restore_volume, site
 from tests.support.require import require
 from tests.support.trees import MIB, describe_folder
-from tests.unit.deployments.storage.transfer.test_copying import VolumeSite, get_refusal
-from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
 from workers.storage.backup.volumes import owners, snapshots
 from workers.storage.backup.volumes.mirror import trim_mirrors
@@ -44,14 +42,7 @@ from workers.storage.backup.volumes.mount_view import build_mount_view_command, 
 from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
 from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
 
-
-@pytest.fixture
-def site(place: VolumeSite, tmp_path: Path) -> Iterator[VolumeSite]:
-    require("restic")
-    shutil.rmtree(get_backup_work_path(), ignore_errors=True)
-    set_up_repository(tmp_path / "repository")
-    yield place
-    shutil.rmtree(get_backup_work_path(), ignore_errors=True)
+__all__ = ["site"]
 
 
 def filled(folder: Path) -> None:
@@ -65,11 +56,6 @@ def saved(site: VolumeSite, name: str) -> int:
     state = site.ask("info/backup", Name=name)
     assert (state["Saving"], state["Fault"]) == (False, "")
     return int(state["Newest"])
-
-
-def restore_volume(site: VolumeSite, number: int, **asked: Any) -> tuple[str, str]:
-    transfer = site.worked(site.ask("restore", Backup=number, **asked)["ID"])
-    return transfer.state, transfer.reason
 
 
 def noted(site: VolumeSite, name: str) -> int:

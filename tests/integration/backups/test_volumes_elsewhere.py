@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_transfers import list_volume_folders
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for

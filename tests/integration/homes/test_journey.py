@@ -11,10 +11,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.e2e.test_ssh import Computer, check_commands
-from tests.integration.test_testbed_libp2p import grant_and_revoke, read_revocations
-from tests.integration.test_transfers import list_volume_folders
 from tests.support.connections import list_tracebacks, pool_sites, wait_for_connection
+from tests.support.live.ssh import Computer, check_commands
+from tests.support.multisite.revocations import grant_and_revoke, read_revocations
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from tests.support.trees import MIB

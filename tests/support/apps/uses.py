@@ -14,10 +14,10 @@ import psycopg
 import pytest
 from openai import OpenAI
 
-from tests.e2e.test_forward import forward_port
 from tests.support.apps import editors, models, science, servers
 from tests.support.apps.image import Image
 from tests.support.apps.installed import GGUF_FILE, MODEL
+from tests.support.live.forwarding import forward_port
 from tests.support.rotation import choose_cases
 from tests.support.site import Site
 

@@ -8,6 +8,8 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
+import pytest
+import time_machine
 from django.utils import timezone
 
 from capabilities.services import ensure_peer_identity
@@ -18,7 +20,7 @@ from deployments.billing.cost.rules.spans import ClockReading, Span, to_epoch_se
 from deployments.billing.cost.rules.statement import MeterSum, SignedStatement
 from deployments.billing.cost.rules.terms import NS, Terms
 from deployments.billing.cost.selectors import sum_charges
-from deployments.billing.cost.services import contracts, statements
+from deployments.billing.cost.services import contracts, meter, statements
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.lifecycle.allocation.services.reports import record_allocation_end
@@ -174,3 +176,11 @@ def make_charged_span(site: str, start: datetime, seconds: int, price: str = "1"
         "end": to_epoch_second(start) + seconds,
     }
     return Charge(site=site, price=price, **usual | more)
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    with time_machine.travel(BEGIN, tick=False) as traveller:
+        made = MachineClocks(traveller)
+        monkeypatch.setattr(meter, "read_clock", made.read)
+        yield made

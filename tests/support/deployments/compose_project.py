@@ -28,6 +28,23 @@ from node.models import Node
 from tests.support.deployments import factories
 from tests.support.reports import report_prepared
 
+COMPOSE = """
+name: shop
+services:
+  db:
+    image: registry.example.org/db:17
+    environment: {USER: shop, PASSWORD: "${secret:DB_PASSWORD}", ZONE: UTC}
+    volumes: ["data:/data", "/scratch", "./db.conf:/etc/db.conf:ro"]
+  web:
+    build: app
+    depends_on: [db]
+    ports: ["20080:80", "20443:443"]
+    volumes: ["./site:/site:ro", "./config:/config"]
+  worker:
+    image: registry.example.org/worker:1
+volumes: {data: {}}
+"""
+
 # Translates compose.yaml as `deploy` does, and writes the chunks into a folder. It also runs in release 0.2.0.
 PACK = """
 import sys

@@ -33,7 +33,7 @@ from node.volume.services import record_volume_mount
 from tests.support.deployments import factories
 from tests.support.node.hardware import FixedProbe
 from tests.support.node.messaging import Sender
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
 from workers.storage.files.store import BundleStore
 
 

@@ -18,7 +18,7 @@ from tests.support.gpus.simulation import Simulation
 from workers.probes import MachineProbe
 
 if TYPE_CHECKING:
-    from tests.unit.dmsweb.conftest import People
+    from tests.support.web.people import People
 
 GIB = 1 << 30
 

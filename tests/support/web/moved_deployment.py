@@ -15,7 +15,7 @@ from deployments.models import Allocation, AllocationSample, Deployment
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
 from tests.support.deployments import factories
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
 
 WEB = {"type": "docker", "image": "nginx:1.27"}
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from capabilities.key.rules.base58 import b58decode
 from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key, validate_did
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey
-from tests.unit.capabilities.test_keys import read_vectors
+from tests.support.vectors import read_vectors
 
 PREFIXES = {
     KeyType.Ed25519: "did:key:z6Mk",

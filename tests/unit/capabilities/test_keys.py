@@ -2,23 +2,15 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
-from typing import Any
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.key.rules.base58 import b58decode, b58encode
 from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
-from tests.support.require import require
+from tests.support.vectors import read_vectors
 
 LOW_ORDER = bytes([1]) + bytes(31)
-
-
-def read_vectors(path: str) -> Any:
-    return json.loads(Path(require("shared"), "vectors", path).read_text())
 
 
 def test_ed25519_matches_the_rfc_8032_vectors() -> None:

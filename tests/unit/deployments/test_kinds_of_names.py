@@ -28,8 +28,8 @@ from node.peers.behaviors.outgoing import require_known_peer
 from node.peers.services import sending
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, scene
-from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
+from tests.support.deployments.references import NAME, Datasets, DiskImages
+from tests.support.deployments.scene import make_service, scene
 
 pytestmark = pytest.mark.slow
 

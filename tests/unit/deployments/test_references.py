@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import fields
 
 import pytest
@@ -12,80 +11,22 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import (
-    Allocation,
-    Array,
-    Dataset,
-    Deployment,
-    Schedule,
-    ScheduleRun,
-    Secret,
-    Version,
-    VmImage,
-    Wait,
-)
+from deployments.models import Allocation, Array, Deployment, Schedule, ScheduleRun, Secret, Version, Wait
 from deployments.needs.secret_users import list_secret_consumers
 from deployments.operations.array.feeder import advance_array
 from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.rules.references import NameOwners
-from deployments.storage.dataset.services import withdraw_dataset_versions
 from deployments.storage.secret.issued_values import issue_instance_secrets
 from deployments.storage.secret.services import store_secret
 from dmsweb.accounts.roles import get_role
 from tests.support.deployments import factories
-from tests.unit.deployments.lifecycle.chain.test_afterwards import (
-    PREPARE,
-    RESULTS,
-    advance_chain,
-    submit_after,
-)
-from tests.unit.deployments.operations.change.conftest import make_service, scene
+from tests.support.deployments.chains import PREPARE, RESULTS, advance_chain, submit_after
+from tests.support.deployments.references import NAME, Datasets, DiskImages, make_content
+from tests.support.deployments.scene import make_service, scene
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["scene"]
-NAME = "common"
-
-
-def make_content(person):
-    return hashlib.sha256(person.name.encode()).hexdigest()
-
-
-def get_workload(deployment):
-    [spec] = load_version_ensemble(deployment.version_id).allocations.values()
-    return spec.workload
-
-
-class Datasets:
-    allocation = make_service(files=[{"path": "/data", "dataset": NAME}])
-
-    def add(self, scene, person):
-        dataset = Dataset.objects.create(owner=person, name=NAME, for_site=True)
-        dataset.versions.create(number=1, state="ready", digest=make_content(person))
-        return dataset
-
-    def remove(self, dataset):
-        withdraw_dataset_versions(dataset, dataset.versions.all(), timezone.now())
-
-    def read(self, scene, deployment):
-        return get_workload(deployment).datasets[0].digest
-
-
-class DiskImages:
-    allocation = factories.make_allocation(executor="vm", execution={"type": "vm", "image": NAME})
-
-    def add(self, scene, person):
-        checksum = f"sha256:{make_content(person)}"
-        return VmImage.objects.create(
-            owner=person, name=NAME, url="https://127.0.0.1/disk", checksum=checksum
-        )
-
-    def remove(self, image):
-        image.delete()
-
-    def read(self, scene, deployment):
-        return get_workload(deployment).files[0].checksum.removeprefix("sha256:")
 
 
 class Secrets:

@@ -18,7 +18,7 @@ from deployments.models import Allocation, AllocationTombstone, Deployment, Depl
 from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
 from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
 from workers.streams.log.storage import RESULTS, get_logs_root
 

@@ -5,75 +5,23 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from django.conf import settings
-from django.test import Client, override_settings
-from django.utils import timezone
 
 from capabilities.audit import recorder
-from capabilities.key.rules.keys import PrivateKey
-from capabilities.models import Identity
-from capabilities.services import ensure_user_identity
-from deployments.models import Deployment
-from dmsweb.accounts.models import User
-from dmsweb.accounts.services import create_user
 from dmsweb.cli.main import run
 from dmsweb.database import schema
-from node.machine.rules.hardware import HardwareFacts
-from node.models import Node, Onboarding
+from node.models import Onboarding
 from node.outside import OUTSIDE
-from tests.support.cached_rows import load_cached_rows
-from tests.support.deployments.factories import (
-    GIB,
-    make_allocation,
-    make_ensemble,
-    make_node,
-    submit_ensemble,
-)
 from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
 from tests.support.web.gpu_pc import Pc, PcProbe
+from tests.support.web.people import Dms, people
 
-PASSWORD = "correct horse battery"
-Dms = Callable[..., Any]
-
-
-@dataclass
-class People:
-    """The node and who talks to it."""
-
-    node: Node
-    alice: User
-    bob: User
-    charlie: User
-
-    def client(self, name: str) -> Client:
-        """A browser in which the person is logged in."""
-        client = Client()
-        client.force_login(getattr(self, name))
-        return client
-
-    def identity(self, name: str) -> Identity:
-        """The person's identity."""
-        return ensure_user_identity(getattr(self, name))
-
-    def deploy(self, name: str = "bob", **changes: object) -> Deployment:
-        """A deployment of the person with one task."""
-        deployment = submit_ensemble(
-            self.node,
-            self.identity(name),
-            make_ensemble({"hello": make_allocation()}, metadata={"name": f"of-{name}"}),
-        )
-        if changes.get("status") == "Running":
-            changes.setdefault("running_at", timezone.now())
-        if changes:
-            Deployment.objects.filter(pk=deployment.pk).update(**changes)
-            deployment.refresh_from_db()
-        return deployment
+__all__ = ["people"]
 
 
 @pytest.fixture(autouse=True)
@@ -105,27 +53,6 @@ def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str])
         return json.loads(said.out) | {"stderr": said.err}
 
     return run_json
-
-
-@pytest.fixture
-def people(db: None) -> People:
-    """A node with hardware facts, seen just now, and three accounts."""
-    _, made = load_cached_rows("people", _people)
-    made.node.last_seen_at = timezone.now()
-    made.node.save(update_fields=["last_seen_at"])
-    return made
-
-
-# Later tests get a copy of these rows, so they must not depend on the hasher of the test that comes first.
-@override_settings(PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"])
-def _people(key: PrivateKey) -> People:
-    node = make_node(key)
-    node.hardware = HardwareFacts(
-        hostname="box.example", cpu_centicores=400, ram_bytes=16 * GIB, disk_bytes=100 * GIB
-    ).document()
-    node.save()
-    alice = create_user("alice", PASSWORD, admin=True)
-    return People(node, alice, create_user("bob", PASSWORD), create_user("charlie", PASSWORD))
 
 
 @pytest.fixture(scope="session")

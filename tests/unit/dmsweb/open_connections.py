@@ -13,8 +13,8 @@ from typing import Any
 from websockets.asyncio.server import ServerConnection, serve
 
 from dmsweb.asgi import application
+from tests.support.web.exec_socket import FakeTerminal
 from tests.support.web.socket_client import PATIENCE_S
-from tests.unit.dmsweb.sockets.test_exec import FakeTerminal
 
 HTTP_PORT, SOCKET_PORT = 80, 81
 Headers = dict[str, str]

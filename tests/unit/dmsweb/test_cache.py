@@ -14,7 +14,7 @@ from django.core.cache import caches
 from capabilities.config.numbers import NUMBERS
 from tests.support.require import ROOT
 from tests.support.services import run_redis, wait_for
-from tests.unit.dmsweb.conftest import PASSWORD
+from tests.support.web.people import PASSWORD
 
 pytestmark = pytest.mark.slow
 

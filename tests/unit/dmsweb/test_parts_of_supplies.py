@@ -16,7 +16,7 @@ from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import fetch_git_repository, get_upload_store
 from deployments.storage.image.services import add_disk_image
 from node.models import Image
-from tests.unit.workers.storage.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
+from tests.support.storage.downloads import CHECKSUM, CONTENT, server  # noqa: F401
 from workers.images import vm_downloads
 from workers.images.maintenance import describe_image_space_problem
 

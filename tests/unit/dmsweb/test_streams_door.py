@@ -18,12 +18,13 @@ from capabilities.services import ensure_peer_identity
 from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack_log_pieces
 from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import WORKER_INTERFACES, LogChunk
-from deployments.models import Allocation, AllocationSample, Deployment, ExecSession, Job
+from deployments.models import Allocation, AllocationSample, ExecSession
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
+from tests.support.web.exec_socket import numbers, receive_message, source
+from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.socket_client import PATIENCE_S, Socket
-from tests.unit.dmsweb.sockets.test_exec import create_running_instance, numbers, receive_message, source
 
 __all__ = ["numbers", "source"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
@@ -58,23 +59,6 @@ class Log:
 
 def bytes_of(index: int) -> bytes:
     return random.Random(index).randbytes(60_000)  # noqa: S311 - what does not compress, guards nothing
-
-
-def create_guest_allocation(people) -> tuple[Identity, Allocation]:
-    """An allocation that runs here for another site, in its round 2."""
-    orchestrator = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
-    row = create_running_instance(people)
-    Deployment.objects.filter(pk=row.deployment_id).update(owner=orchestrator, site=orchestrator.did)
-    Allocation.objects.filter(pk=row.pk).update(owner=orchestrator)
-    Job.objects.create(deployment_id=row.deployment_id, site=orchestrator.did, epoch=2)
-    grant_ensemble_access(orchestrator.did, row.deployment_id)
-    return orchestrator, row
-
-
-def ask_allocation(who: Identity, row: Allocation, what: str, **payload: Any) -> Any:
-    path = f"/dms/ensemble/{row.deployment_id}/allocation/{what}"
-    asked = {"Epoch": 2, "AllocName": "here.hello"} | payload
-    return invoke(identity=who, path=path, payload=asked, source="peer", remote_addr="::1").wire()
 
 
 def refused(who: Identity, row: Allocation, what: str, **payload: Any) -> Refusal:

@@ -14,7 +14,7 @@ from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Reservation
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, deploy, site
+from tests.support.deployments.behaviors import BehaviorSite, deploy, site
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -23,21 +23,10 @@ from deployments.storage.volume.selectors import list_volume_mounts, map_mountin
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
-from tests.unit.deployments.engine.test_lost_machines import (
-    mark_lost,
-    mark_lost_long_ago,
-    start_deployment,
-    three,
-)
+from tests.support.deployments.lost_nodes import Three, lose_for_good, start_deployment, three
 
 __all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-Three = tuple[Node, Node, Node]
-
-
-def lose_for_good(node: Node) -> None:
-    mark_lost(node)
-    mark_lost_long_ago(node)
 
 
 def move(deployment: Deployment) -> Allocation:

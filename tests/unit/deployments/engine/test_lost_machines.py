@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Any
 
 import pytest
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_lost_node_deployments
 from deployments.lifecycle.allocation.services.recovery import build_execution_id
-from deployments.lifecycle.nodes.services.loss import (
-    handle_node_heartbeat,
-    list_unfenced_instances,
-    record_lost_nodes,
-)
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.quota.services import set_quota
 from deployments.rules import states
@@ -25,43 +19,11 @@ from deployments.services.stop import request_deployment_stop
 from node.models import Node, Reservation
 from node.workers.services import mark_node_offline
 from tests.support.deployments import factories, updates
+from tests.support.deployments.lost_nodes import LATE, mark_lost, mark_lost_long_ago, start_deployment, three
+
+__all__ = ["three"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
-GONE = timedelta(seconds=NUMBERS.part_lost_s + 1)
-
-
-@pytest.fixture
-def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
-    """The host, which offers hardly anything, and two further machines that have been seen just now."""
-    host = factories.make_node(cpu_centicores=1)
-    further = factories.make_node(), factories.make_node()
-    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    for node in further:
-        handle_node_heartbeat(node, timezone.now(), starting=True)
-    return host, *further
-
-
-def start_deployment(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
-    tree = factories.make_ensemble(
-        {"one": factories.make_allocation("service")},
-        nodes={"here": {"allocations": ["one"], "failure_recovery": "redeploy"} | node},
-    )
-    deployment = factories.submit_ensemble(host, factories.make_owner(), tree)
-    deployment_advance(deployment.pk)
-    row = deployment.allocations.get()
-    factories.started(row)
-    assert deployment_advance(deployment.pk) == states.RUNNING
-    return deployment, deployment.allocations.get()
-
-
-def mark_lost(node: Node) -> None:
-    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
-    assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
-
-
-def mark_lost_long_ago(node: Node) -> None:
-    Node.objects.filter(pk=node.pk).update(lost_at=timezone.now() - GONE)
 
 
 def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(

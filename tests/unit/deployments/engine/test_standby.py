@@ -30,6 +30,7 @@ from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
+from tests.support.deployments.lost_nodes import Three, lose_for_good, mark_lost, three
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
@@ -37,8 +38,6 @@ from tests.support.deployments.updates import (
     run_until_settled,
     run_worker_step,
 )
-from tests.unit.deployments.engine.test_instances import Three, lose_for_good
-from tests.unit.deployments.engine.test_lost_machines import mark_lost, three
 
 __all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -15,7 +15,7 @@ from deployments.services.stop import request_deployment_stop
 from node.actors.invocation import invoke
 from node.models import Onboarding, PortReservation, Reservation
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -18,32 +18,18 @@ from deployments.needs.removal_warnings import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
 from deployments.operations.schedule.clock import advance_schedule
 from deployments.storage.secret.rules.registries import format_login_secret_name
-from node.actors.impact import UNKNOWN, Impact
-from node.actors.invocation import invoke
+from node.actors.impact import UNKNOWN
 from node.models import KeptContainer, Onboarding, Volume
 from tests.support.deployments import factories
+from tests.support.deployments.behaviors import site
 from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.notebooks import make_notebook, start_notebook, unmeasured
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
-from tests.unit.deployments.operations.sleep.test_sleep import make_notebook, start_notebook, unmeasured
-from tests.unit.deployments.test_behaviors import site
+from tests.support.deployments.warnings import collect_warnings, decline_command
 
 __all__ = ["site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 SLEEPER = "the sleeping deployment lab of alice: "
-
-
-def collect_warnings(caller, path, *, ask_first=False, **payload):
-    impact = Impact(ask_first)
-    invoke(identity=caller, path=f"/dms/{path}", payload=payload, source="rest", impact=impact)
-    return impact.warnings
-
-
-def decline_command(caller, path, **payload):
-    """Return the warnings of a command that asks first, and so changes nothing."""
-    with pytest.raises(Refusal) as raised:
-        collect_warnings(caller, path, ask_first=True, **payload)
-    assert raised.value.code == "affects_work", raised.value.detail_with_hint
-    return "\n".join(raised.value.to_problem()["AffectedWork"])
 
 
 def keep_container(deployment):

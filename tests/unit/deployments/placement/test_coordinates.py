@@ -24,11 +24,11 @@ from node.capability.rules.location import Coordinates
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
+from tests.support.deployments.bidding import make_two_site_ensemble, offer_own_capacity
 from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_provider import FakeProvider, register_provider, submit_deployment
 from tests.support.node.fake_site import make_reachable
 from tests.support.node.messaging import LocalSite, create_local_site
-from tests.unit.deployments.placement.bids.test_rounds import make_two_site_ensemble, offer_own_capacity
 
 databases = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 BERLIN, PARIS, SYDNEY = (52.5, 13.4), (48.9, 2.4), (-33.9, 151.2)

@@ -52,26 +52,15 @@ from tests.support.deployments.fake_provider import (
     step_parts,
     whole_only,
 )
+from tests.support.deployments.remote_pair import pair, release
 from tests.support.deployments.updates import change_ensemble
 from tests.support.node.messaging import LocalSite
 from workers.remote.results import SiteResultsSource
 
+__all__ = ["pair", "release"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ANN = {"actor": "did:key:zAnn", "name": "ann"}
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
-
-
-@pytest.fixture
-def pair(here: LocalSite, there: FakeProvider) -> Deployment:
-    """A deployment whose services run on the played site. `one` is redeployed, and `two` stays."""
-    there.states = {"one": "running", "two": "running"}
-    allocations = {name: factories.make_allocation("service") for name in there.states}
-    nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
-    return start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
 
 
 def current(name: str) -> Allocation:

@@ -7,14 +7,13 @@ from django.utils import timezone
 
 from capabilities.config.numbers import Numbers
 from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_expired_jobs
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Bid, Job
 from deployments.remote.services.jobs import record_job_confirmation
 from node.models import Node, Peer
 from tests.support.deployments import factories
-from tests.support.deployments.billing import DAY, HOUR, read_meter
-from tests.unit.deployments.billing.cost.conftest import machine
+from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
+from tests.support.deployments.offline_sites import stay_on, sweep
 
 __all__ = ["machine"]
 pytestmark = [pytest.mark.django_db, pytest.mark.slow]
@@ -24,18 +23,6 @@ pytestmark = [pytest.mark.django_db, pytest.mark.slow]
 def guest(machine, site):
     Peer.objects.create(did=site.site.did, version="0.5.0")
     return site
-
-
-def sweep():
-    for key in list_expired_jobs(timezone.now()):
-        deployment_advance(key)
-
-
-def stay_on(machine, node, seconds):
-    machine.passes(seconds)
-    node.last_seen_at = timezone.now()
-    node.save(update_fields=["last_seen_at"])
-    sweep()
 
 
 def test_work_runs_for_seven_days_and_is_then_paused(machine, node, guest):

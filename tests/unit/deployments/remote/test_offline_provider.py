@@ -24,7 +24,7 @@ from node.capability.rules.money import Money
 from node.models import Notice, Peer
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
-from tests.support.deployments.billing import DAY, HOUR, read_meter
+from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
 from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
@@ -34,7 +34,7 @@ from tests.support.deployments.fake_provider import (
     step_parts,
     submit_deployment,
 )
-from tests.unit.deployments.billing.cost.conftest import machine
+from tests.support.deployments.offline_sites import switch_off
 from workers.remote import logs
 from workers.tasks import monitor
 
@@ -51,14 +51,6 @@ def release(machine):
 @pytest.fixture(autouse=True)
 def limit(there):
     there.terms = {"offline_limit_s": 7 * DAY}
-
-
-def switch_off(machine, there, seconds):
-    there.other.failures = [Unreachable("connect", "nobody listens")] * 999
-    for passing in (60, seconds - 60):
-        machine.passes(passing)
-        for deployment in Deployment.objects.all():
-            make_messages_due(deployment)
 
 
 def switch_on(there):

@@ -27,7 +27,7 @@ from deployments.services.stop import request_deployment_stop
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
-from tests.support.deployments.billing import DAY, HOUR
+from tests.support.deployments.billing import DAY, HOUR, machine
 from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
@@ -36,9 +36,8 @@ from tests.support.deployments.fake_provider import (
     start_remote_deployment,
     step_parts,
 )
+from tests.support.deployments.offline_sites import switch_off
 from tests.support.reports import report_prepared
-from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.remote.test_offline_provider import switch_off
 from workers.tasks import streams
 
 __all__ = ["machine"]

@@ -14,11 +14,10 @@ from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
 from tests.support.deployments import factories
-from tests.support.deployments.billing import DAY
+from tests.support.deployments.billing import DAY, machine
+from tests.support.deployments.eviction import take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
-from tests.unit.deployments.billing.cost.conftest import machine
-from tests.unit.deployments.remote.lending.test_taking_back import take_back
-from tests.unit.deployments.remote.test_offline_orchestrator import stay_on
+from tests.support.deployments.offline_sites import stay_on
 
 __all__ = ["machine"]
 pytestmark = pytest.mark.django_db

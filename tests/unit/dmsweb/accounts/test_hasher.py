@@ -18,7 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.password import hasher
 from dmsweb.accounts.password.hasher import Hasher, HashProcess, count_hash_slots, run_hash_request
-from tests.unit.dmsweb.conftest import PASSWORD
+from tests.support.web.people import PASSWORD
 
 pytestmark = pytest.mark.slow
 

@@ -26,7 +26,7 @@ from dmsweb.accounts.password import hasher
 from dmsweb.accounts.roles import assign_role, get_role_name, save_role
 from dmsweb.accounts.services import create_login_link
 from node.actors import invocation
-from tests.unit.dmsweb.conftest import PASSWORD
+from tests.support.web.people import PASSWORD
 
 pytestmark = pytest.mark.slow
 

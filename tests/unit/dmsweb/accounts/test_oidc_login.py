@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import parse_qs, urlsplit
 
 import jwt
 import pytest
@@ -21,12 +20,12 @@ from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError, valid
 from dmsweb.accounts.openid.rules.groups import GroupRule, parse_group_rules
 from dmsweb.accounts.roles import assign_role, get_role_name, save_role
 from tests.support.identity_provider import KEY_ID, run_identity_provider
-from tests.unit.dmsweb.conftest import PASSWORD
+from tests.support.web.oidc_login import BACK, START, log_in, start_login
+from tests.support.web.people import PASSWORD
 
 pytestmark = pytest.mark.slow
 
 LOGOUT = "/account/oidc/oidc/logout/"
-START, BACK = "/account/oidc/oidc/login/", "/account/oidc/oidc/login/callback/"
 
 
 @pytest.fixture
@@ -45,23 +44,6 @@ def provider(people, settings):
         settings.SOCIALACCOUNT_PROVIDERS = {"openid_connect": {"OAUTH_PKCE_ENABLED": True, "APPS": [app]}}
         yield running
     cache.clear()
-
-
-def start_login(client, provider, where=START):
-    """Go to the provider; return what it is asked."""
-    page = client.post(where)
-    assert page.status_code == 200, page.content
-    target = page.context["target"]
-    # A page, no redirect: the policy holds redirects after a form to this site.
-    assert target.startswith(f"{provider.url}/authorize?")
-    asked = {name: values[0] for name, values in parse_qs(urlsplit(target).query).items()}
-    provider.nonce = asked["nonce"]
-    return asked
-
-
-def log_in(client, provider, where=START):
-    asked = start_login(client, provider, where)
-    return client.get(BACK, {"code": "c", "state": asked["state"]})
 
 
 def connected(people, provider):

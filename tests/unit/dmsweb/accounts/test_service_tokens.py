@@ -23,7 +23,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service as described
 from tests.support.deployments.updates import make_service_ensemble, run_until_settled
 from tests.support.web.proxied_service import Service, run_site_with_service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
+from tests.support.web.published_service import PublishedService
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}

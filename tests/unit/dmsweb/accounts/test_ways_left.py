@@ -29,11 +29,11 @@ from node.actors import invocation
 from node.models import Peer, ShownToken
 from node.peers.exclusions import clear_blocked_cache
 from node.peers.services.peers import upsert_peer
+from tests.support.node.capability_checks import ORG, STRANGER, WHO, check_capability, is_admitted
+from tests.support.node.capability_checks import delegate_capabilities as given
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite, Sender, create_local_site
-from tests.unit.dmsweb.conftest import Dms
-from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check_capability, is_admitted
-from tests.unit.node.cap.test_cap_check import delegate_capabilities as given
+from tests.support.web.people import Dms
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
 THIRD = encode_did_key(ORG.public)

@@ -20,7 +20,7 @@ from node.models import IdempotentRequest
 from tests.integration.fight import run_in_threads
 from tests.support.deployments import factories
 from tests.support.services import wait_for
-from tests.unit.dmsweb.api.test_rest_verbs import TASK, ApiClient
+from tests.support.web.rest import TASK, ApiClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 NEW, NEW_TOKEN = "/dms/node/deployment/new", "/dms/token/new"

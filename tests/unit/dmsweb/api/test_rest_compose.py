@@ -12,10 +12,9 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
-from tests.unit.dmsweb.api.test_rest_verbs import TASK, ApiClient
-from tests.unit.dmsweb.api.test_rest_work import JOB, create_lent_node
-from tests.unit.dmsweb.conftest import People
-from tests.unit.workers.storage.test_tar_upload import read_files
+from tests.support.storage.file_store import read_files
+from tests.support.web.people import People
+from tests.support.web.rest import JOB, TASK, ApiClient, create_lent_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 

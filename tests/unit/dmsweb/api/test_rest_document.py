@@ -24,13 +24,13 @@ from schemathesis.specs.openapi import checks
 
 from tests.support.examples import get_search_length, get_search_seed, is_full_run, is_soak
 from tests.support.require import ROOT
+from tests.support.web.access_matrix import roll_back_changes
 from tests.support.web.generated_requests import (
     Rows,
     block_outside_access,
     create_rows_of_every_kind,
     read_body,
 )
-from tests.unit.dmsweb.test_access_matrix import roll_back_changes
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))

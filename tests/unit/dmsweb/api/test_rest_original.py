@@ -13,7 +13,7 @@ from deployments.models import Allocation, AllocationSample, Deployment
 from node.actors.dispatch import get_behavior
 from node.actors.invocation import invoke
 from node.actors.rules.parsing import parse_request
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
 
 RESOURCES = {
     "cpu": {"clock_speed": 0, "cores": 1, "model": "", "vendor": "", "threads": 0, "architecture": ""},

@@ -7,32 +7,17 @@ from typing import Any
 import pytest
 from django.test import Client
 from django.utils import timezone
-from rest_framework.test import APIClient
 
 from capabilities.models import AuditEntry
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Secret
 from dmsweb.accounts.services import create_user
-from dmsweb.accounts.token.services import create_api_token
 from node.models import Volume
 from node.volume.services import record_volume_mount
-from tests.support.deployments import factories
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
+from tests.support.web.rest import TASK, ApiClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
-TASK = factories.make_ensemble({"hello": factories.make_allocation()})
-
-
-class ApiClient:
-    """A program with a person's API token."""
-
-    def __init__(self, user: Any, **limits: Any) -> None:
-        self.client = APIClient(
-            headers={"authorization": f"Bearer {create_api_token(user, 'test', **limits)}"}
-        )
-
-    def __call__(self, method: str, path: str, **body: Any) -> Any:
-        return getattr(self.client, method)(f"/api/v1/{path}", body or None, format="json")
 
 
 def last_entry() -> tuple[str, str, str, dict[str, Any]]:

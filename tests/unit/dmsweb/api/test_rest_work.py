@@ -10,25 +10,14 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 from django.utils.html import strip_tags
 
-from capabilities.services import ensure_peer_identity
 from deployments.models import Dataset, DatasetVersion, Part
 from deployments.operations.array.feeder import advance_array
-from node.models import Node
 from node.volume.services import record_volume_mount
-from tests.support.node.messaging import Sender
 from tests.support.rows import create_instance_row
-from tests.unit.dmsweb.api.test_rest_verbs import ApiClient
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
+from tests.support.web.rest import JOB, ApiClient, create_lent_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
-JOB = "services: {train: {image: base, x-dms: {results: [/out]}}}"
-
-
-def create_lent_node() -> Node:
-    lender = ensure_peer_identity(Sender().did)
-    return Node.known.create(
-        identity=lender, name=lender.did[-9:], cid=lender.did[-9:], peer_id=lender.did[-9:], site=lender.did
-    )
 
 
 def deploy_on_lost_site(people: People) -> None:

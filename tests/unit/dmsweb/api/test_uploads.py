@@ -28,7 +28,7 @@ from dmsweb.api.uploads import (
     read_upload_chunks,
 )
 from tests.support.node.messaging import create_local_site
-from tests.unit.workers.storage.test_tar_upload import pack_files
+from tests.support.storage.file_store import pack_files
 
 PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]
 

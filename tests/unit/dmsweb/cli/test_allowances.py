@@ -15,25 +15,16 @@ from deployments.placement.plan.services import plan_placement
 from deployments.remote.services.received_requests import respond_to_bid_request
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
-from node.actors import invocation
 from node.models import Allowance, NodeEvent
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.factories import parse_or_refuse
+from tests.support.web.allowances import GIVE, LIST, WITHDRAW, ask, unmeasured
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import build_work_order
 
+__all__ = ["unmeasured"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw", "list"))
-
-
-@pytest.fixture(autouse=True)
-def unmeasured(monkeypatch):
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-
-
-def ask(who, path, **payload):
-    return invocation.invoke(identity=who, path=path, payload=payload, source="rest").wire()
 
 
 def mounting(source="/srv/media", **volume):

@@ -26,7 +26,7 @@ from node.allowance.rules import (
 )
 from node.models import Allowance, Node
 from tests.support.deployments import factories
-from tests.unit.dmsweb.cli.test_allowances import GIVE, ask, unmeasured  # noqa: F401
+from tests.support.web.allowances import GIVE, ask, unmeasured  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FILE = """

@@ -25,7 +25,7 @@ from capabilities.token.services import list_expiring_grants
 from dmsweb.accounts.models import User
 from node.models import Node, NodeEvent, Outgoing, Peer
 from tests.support.node.messaging import create_local_site
-from tests.unit.dmsweb.conftest import Dms
+from tests.support.web.people import Dms
 from workers.tasks import monitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -22,8 +22,8 @@ from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
 from dmsweb.cli.run.schedule_lines import SCHEDULES
+from tests.support.deployments.secrets import make_ensemble_with_secrets
 from tests.support.web.remote_rows import SpreadDeployment
-from tests.unit.deployments.storage.secret.test_secrets import make_ensemble_with_secrets
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Context
 from tests.support import ledger_cli
 from tests.support.node.messaging import create_local_site
-from tests.unit.dmsweb.conftest import Dms
+from tests.support.web.people import Dms
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FRIEND = encode_did_key(PrivateKey.generate().public)

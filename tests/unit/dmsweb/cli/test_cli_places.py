@@ -23,7 +23,7 @@ from dmsweb.client.errors import SiteRefusal
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
-from tests.unit.dmsweb.cli.test_cli_consent import dms
+from tests.support.web.terminal import dms
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from dmsweb.manual.pages import load_manual_page, parse_manual_page
 from dmsweb.manual.redirects import REDIRECTS
 from dmsweb.manual.search import search_manual
 from tests.support.require import ROOT
-from tests.unit.dmsweb.conftest import People
+from tests.support.web.people import People
 
 
 def test_the_contents_list_every_page_once() -> None:

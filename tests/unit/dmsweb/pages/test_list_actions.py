@@ -16,20 +16,16 @@ from deployments.models import Access, Array, Deployment, WebAddress
 from node.actors.invocation import invoke
 from node.models import Volume
 from tests.support.deployments import factories
-from tests.support.deployments.arrays import TASK, ask
+from tests.support.deployments.arrays import ask
 from tests.support.rows import create_instance_row
-from tests.unit.dmsweb.pages.test_pages_arrays import create_array, executors_and_no_probe
+from tests.support.web.arrays import create_array, executors_and_no_probe
+from tests.support.web.deployments import submit_job
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["executors_and_no_probe"]
 
 STOP, DELETE = "/deployments/stop/", "/deployments/delete/"
-
-
-def submit_job(people, name, *after, owner="bob"):
-    waits = [{"Name": key} for key in after]
-    return ask(people.identity(owner), "new", Name=name, Ensemble=TASK, After=waits)["EnsembleID"]
 
 
 def confirm(question):

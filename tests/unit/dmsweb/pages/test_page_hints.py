@@ -15,7 +15,7 @@ from dmsweb.cli.help.table import spell_command, strip_noun
 from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
 from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
-from tests.unit.dmsweb.test_hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
+from tests.support.web.hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
 
 pytestmark = pytest.mark.slow
 

@@ -20,28 +20,14 @@ from bench.crowd import add, add_array
 from deployments.models import Allocation, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine
 from dmsweb.sockets.live import filter_allowed_groups
-from node.models import Node
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
-from tests.support.deployments.arrays import Batch
-from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, make_form_data
+from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
+from tests.support.web.deployment_form import NEW, SUMMARY, make_form_data
 from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
 
+__all__ = ["executors_and_no_probe"]
+
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(autouse=True)
-def executors_and_no_probe(monkeypatch: pytest.MonkeyPatch, people: Any) -> None:
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-    Node.objects.update(executors={name: {"available": True} for name in ("docker", "process")})
-
-
-def create_array(people: Any, indices: str = "0-5%2", **more: Any) -> Batch:
-    return Batch.of(people.node, people.identity("bob"), indices, **more)
-
-
-def get_array_url(batch: Batch) -> str:
-    return f"/deployments/arrays/{batch.key}/"
 
 
 def names(rows: Any) -> list[str]:

@@ -13,6 +13,7 @@ from deployments.models import Deployment, QueueGroup
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
+from tests.support.web.deployments import make_service_ensemble, submit_service
 
 pytestmark = pytest.mark.slow
 
@@ -20,20 +21,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def unmeasured(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
-
-
-def make_service_ensemble(cores):
-    resources = {"cpu": {"cores": cores}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
-    return factories.make_ensemble({"one": factories.make_allocation("service", resources=resources)})
-
-
-def submit_service(people, cores, **asked):
-    deployment = factories.submit_ensemble(
-        people.node, people.identity("bob"), make_service_ensemble(cores), **asked
-    )
-    deployment_advance(deployment.pk)
-    deployment.refresh_from_db()
-    return deployment
 
 
 def test_plan_is_shown_below_the_editor_without_deploying(people):

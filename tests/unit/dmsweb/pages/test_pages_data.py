@@ -18,8 +18,8 @@ from deployments.pages.form.rules import Fit
 from deployments.spec.template.rules import DATASETS, FOLDER, extract_template_values, render_template
 from node.models import Node, Volume
 from node.outside import OUTSIDE
-from tests.unit.dmsweb.pages.test_pages_control import make_service_ensemble, submit_service
-from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, get_main_allocation, make_form_data
+from tests.support.web.deployment_form import NEW, SUMMARY, get_main_allocation, make_form_data
+from tests.support.web.deployments import make_service_ensemble, submit_service
 
 pytestmark = pytest.mark.slow
 

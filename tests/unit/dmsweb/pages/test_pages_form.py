@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -12,13 +11,12 @@ from hypothesis import strategies as st
 from deployments.models import Bid, Deployment, Secret
 from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit, append_secret_lines, format_deploy_command, split_secret_lines
-from deployments.spec.ensemble import parse_ensemble
 from node.models import Node, Reservation
 from node.outside import OUTSIDE
+from tests.support.web.deployment_form import NEW, SUMMARY, get_main_allocation, make_form_data
 
 pytestmark = pytest.mark.slow
 
-NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
 VALUE = "nobody may read this"
 
 
@@ -28,17 +26,6 @@ def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.Fixture
     if "people" in request.fixturenames:
         request.getfixturevalue("people")
         Node.objects.update(executors={"docker": {"available": True}})
-
-
-def make_form_data(template: str = "container", **values: str) -> dict[str, Any]:
-    given = {
-        f"field-{name}": value for name, value in (find_site_template(template).samples | values).items()
-    }
-    return {"mode": "form", "template": template, "size": "own", **given}
-
-
-def get_main_allocation(deployment: Deployment) -> Any:
-    return parse_ensemble(deployment.source).require_ensemble().allocations["main"]
 
 
 def test_form_deploys_its_field_values_and_ignores_the_source_text(people):

@@ -7,29 +7,16 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, UsageHour
 from node.actors.invocation import invoke
 from node.models import Peer
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
-from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.web.lending import guest
+
+__all__ = ["guest"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-
-
-@pytest.fixture
-def guest(people, monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-    lab = factories.make_owner("physics-lab")
-    lab.kind = Identity.Kind.PEER
-    lab.save()
-    found = FakeOrchestrator(
-        lab, people.node, factories.make_ensemble({"fit": factories.make_allocation("service")})
-    )
-    found.run("fit")
-    return found
 
 
 def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):

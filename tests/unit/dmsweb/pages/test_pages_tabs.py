@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from html import unescape
 
 import pytest
 from django.utils import timezone
@@ -17,7 +16,8 @@ from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from node.actors import invocation
 from node.outside import OUTSIDE
-from tests.support.deployments import factories
+from tests.support.web.deployments import end_deployment, start_deployment
+from tests.support.web.html import extract_main, extract_text
 
 pytestmark = pytest.mark.slow
 
@@ -35,37 +35,11 @@ def named(people, name, owner="bob", **values):
     return row
 
 
-def start_deployment(people, kind="service", **more):
-    tree = factories.make_ensemble(
-        {"web": factories.make_allocation(kind, **more)}, metadata={"name": "shop"}
-    )
-    row = factories.submit_ensemble(people.node, people.identity("bob"), tree)
-    deployment_advance(row.pk)
-    for one in row.allocations.all():
-        factories.started(one)
-    assert deployment_advance(row.pk) == "Running"
-    return row
-
-
-def end_deployment(row, cause, *code):
-    factories.report_ended(row.allocations.get(), cause, *code)
-    deployment_advance(row.pk)
-
-
 def opened(people, path, who="bob"):
     """Return the address at which a browser ends, and the id of the deployment that it shows there."""
     answer = people.client(who).get(path, headers=BROWSER, follow=True)
     assert answer.status_code == 200
     return (answer.redirect_chain or [(path,)])[-1][0], answer.context["it"].pk
-
-
-def extract_main(people, row, tab=""):
-    page = people.client("bob").get(f"/deployments/{row.pk}/{tab}").content.decode()
-    return re.sub(r"<dialog.*?</dialog>", "", page[page.index("<main") : page.index("</main>")], flags=re.S)
-
-
-def extract_text(html):
-    return " ".join(unescape(re.sub(r"<[^>]*>", " ", html)).split())
 
 
 def primary(people, row, tab=""):

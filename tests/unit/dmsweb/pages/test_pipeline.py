@@ -7,8 +7,8 @@ import pytest
 from deployments.models import Wait
 from deployments.pages.pipeline import STEPS_MAX, load_pipeline
 from tests.support.deployments.arrays import ask
-from tests.unit.dmsweb.pages.test_list_actions import submit_job
-from tests.unit.dmsweb.pages.test_pages_arrays import create_array, executors_and_no_probe, get_array_url
+from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
+from tests.support.web.deployments import submit_job
 
 pytestmark = pytest.mark.slow
 

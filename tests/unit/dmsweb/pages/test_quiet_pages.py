@@ -16,12 +16,8 @@ from deployments.rules.failures import Cause, describe_allocation_failure
 from deployments.spec.translate import compose_fields, translate_compose
 from node.outside import OUTSIDE
 from tests.support.require import ROOT
-from tests.unit.dmsweb.pages.test_pages_tabs import (
-    end_deployment,
-    extract_main,
-    extract_text,
-    start_deployment,
-)
+from tests.support.web.deployments import end_deployment, start_deployment
+from tests.support.web.html import extract_main, extract_text
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,7 @@ from websockets.utils import accept_key
 from dmsweb.proxy.rules.responses import HEAD_MAX_BYTES, InvalidResponseError, ResponseParser
 from tests.support.deployments.updates import make_service as described
 from tests.support.web.proxied_service import OK, Service, run_curl, run_site_with_service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import PublishedService
+from tests.support.web.published_service import PublishedService
 
 pytestmark = pytest.mark.slow
 

@@ -41,11 +41,11 @@ from node.pages import live
 from node.peers import exclusions
 from node.volume.services import record_volume_mount
 from tests.support.require import ROOT
+from tests.support.source_packages import SOURCE_PACKAGES
+from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
+from tests.support.web.share_matrix import TEAM, ShareScene
 from tests.support.web.socket_client import PATIENCE_S
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
-from tests.unit.dmsweb.test_share_matrix import TEAM, ShareScene
-from tests.unit.dmsweb.test_streams_door import ask_allocation, create_guest_allocation
-from tests.unit.test_layout import SOURCE_PACKAGES
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 # Each connection: its kind, and the route or module that serves it.

@@ -22,8 +22,8 @@ from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
+from tests.support.web.published_service import make_visitor, run_sync, shop
 from tests.support.web.socket_client import Socket
-from tests.unit.dmsweb.proxy.test_visits_of_copies import make_visitor, run_sync, shop
 from workers.streams.connection import replicas
 
 __all__ = ["shop"]

@@ -30,7 +30,7 @@ from node.site.rules import find_loopback_only_host
 from node.site.selectors import get_apps_domain, load_public_names
 from tests.support.identity_provider import run_identity_provider
 from tests.support.services import find_free_port
-from tests.unit.dmsweb.accounts.test_oidc_login import log_in
+from tests.support.web.oidc_login import log_in
 
 pytestmark = pytest.mark.slow
 

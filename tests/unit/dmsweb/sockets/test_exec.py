@@ -6,9 +6,6 @@ Real containers and sandboxes are in tests/integration/test_terminals.py and tes
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import json
-import queue
 import threading
 from datetime import timedelta
 from types import SimpleNamespace
@@ -17,14 +14,12 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from capabilities.services import revoke_issued_token
-from deployments.access.exec import services as execs
 from deployments.access.exec.rules import SshCommand
 from deployments.access.exec.services import EXEC
-from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.models import ApiToken
@@ -34,94 +29,23 @@ from dmsweb.asgi import application
 from dmsweb.pages.audit import describe_audit_entries
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
-from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
+from tests.support.web.exec_socket import (
+    FakeTerminalSource,
+    create_running_instance,
+    numbers,
+    receive_message,
+    source,
+)
 from tests.support.web.socket_client import PATIENCE_S, Socket
 from workers.streams import terminals
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 
+__all__ = ["numbers", "source"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 SSH = list(SshCommand("train").argv)
 HERE = (b"origin", b"http://localhost")
-
-
-class FakeTerminal:
-    """A terminal whose output the test puts in, and that notes what it is told."""
-
-    handle = "played"
-
-    def __init__(self):
-        self.output: queue.Queue[object] = queue.Queue()
-        self.told = []
-        self.closed = threading.Event()
-        self.stuck = threading.Event()
-
-    def read(self):
-        return self.output.get(timeout=PATIENCE_S)
-
-    def write(self, data):
-        self.told.append(data)
-
-    def close_input(self):
-        self.told.append("eof")
-
-    def resize(self, rows, columns):
-        self.told.append((rows, columns))
-
-    def signal(self, name):
-        self.told.append(name)
-
-    def wait(self):
-        return 3
-
-    def close(self):
-        self.closed.set()
-        self.output.put(None)
-
-
-class FakeTerminalSource:
-    """A source of played terminals."""
-
-    def __init__(self):
-        self.opened = []
-        self.ended = []
-        self.alive = True
-        self.fault = None
-
-    def open(self, allocation_id, command):
-        if self.fault:
-            raise self.fault
-        self.opened.append(SimpleNamespace(terminal=FakeTerminal(), command=command))
-        return self.opened[-1].terminal
-
-    def runs(self, allocation_id):
-        return self.alive
-
-    def end(self, allocation_id, handle):
-        self.ended.append(handle)
-
-
-@pytest.fixture
-def source(monkeypatch):
-    made = FakeTerminalSource()
-    monkeypatch.setattr(WORKER_INTERFACES, "terminals", made)
-    return made
-
-
-@pytest.fixture
-def numbers(monkeypatch):
-    def use(**changes):
-        changed = dataclasses.replace(NUMBERS, **changes)
-        monkeypatch.setattr(door_of_sockets, "NUMBERS", changed)
-        monkeypatch.setattr(execs, "NUMBERS", changed)
-        monkeypatch.setattr("capabilities.rules.supplies.NUMBERS", changed)
-
-    return use
-
-
-def create_running_instance(people, name="bob"):
-    made = people.deploy(name, status="Running")
-    return create_instance_row(made, people.node, status="running", execution_id="x-1")
 
 
 def ask(people, allocation, name="bob", **payload):
@@ -137,14 +61,6 @@ def socket(path, *, client=None, token="", origin=HERE):
     if token:
         headers.append((b"authorization", f"Bearer {token}".encode()))
     return Socket(application, path, headers)
-
-
-async def receive_message(communicator):
-    """The next message: bytes, or a JSON document."""
-    message = await communicator.receive_output(PATIENCE_S)
-    if message["type"] == "websocket.close":
-        return "closed"
-    return message["bytes"] if message.get("bytes") is not None else json.loads(message["text"])
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from dmsweb.asgi import application
 from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
 from node.pages.live import format_account_group
+from tests.support.web.people import PASSWORD
 from tests.support.web.socket_client import PATIENCE_S, Socket
-from tests.unit.dmsweb.conftest import PASSWORD
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")

@@ -21,8 +21,8 @@ from node.models import Peer
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.peers import build_peer_rows
 from tests.support.node.fake_site import FakeSite, make_reachable
+from tests.support.node.invitations import accept_invitation, create_invitation, here, invoke
 from tests.support.node.messaging import LocalSite, Sender, parse_reply
-from tests.unit.node.peers.test_joining import accept_invitation, create_invitation, here, invoke
 
 __all__ = ["here"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from capabilities.anchor import contexts
-from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import Token, TokenList, issue_revocation, issue_token
+from capabilities.token.rules.tokens import TokenList, issue_revocation
 from node.actors import invocation
 from node.actors.dispatch import build_unauthorized_refusal
 from node.actors.rules.envelope import Envelope
@@ -21,13 +20,20 @@ from node.models import Peer
 from node.peers.exclusions import clear_blocked_cache
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
+from tests.support.node.capability_checks import (
+    CHECK,
+    HOUR_NS,
+    ORG,
+    STRANGER,
+    WHO,
+    check_capability,
+    delegate_capabilities,
+    is_admitted,
+)
 from tests.support.node.fake_site import FakeSite, make_reachable
-from tests.support.node.messaging import LocalSite, Sender, create_local_site, parse_reply
+from tests.support.node.messaging import LocalSite, Sender, create_local_site
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
-CHECK, WHO = "/dms/cap/check", "/test/who"
-HOUR_NS = 3600 * 10**9
-ORG, STRANGER = PrivateKey.generate(), PrivateKey.generate()
 
 
 @pytest.fixture
@@ -36,31 +42,6 @@ def here() -> Iterator[LocalSite]:
     with create_local_site() as made:
         yield made
     clear_blocked_cache()
-
-
-def check_capability(here: LocalSite, who: str, can: str = WHO, **more: Any) -> dict[str, Any]:
-    asked = {"Who": who, "Can": can, **more}
-    return invocation.invoke(identity=here.root, path=CHECK, payload=asked, source="rest").wire()
-
-
-def delegate_capabilities(by: PrivateKey, subject: str, *paths: str, **more: Any) -> Token:
-    more.setdefault("expires_ns", time.time_ns() + HOUR_NS)
-    return issue_token(by, action="delegate", subject=subject, capabilities=paths or ("/test",), **more)
-
-
-def is_admitted(here: LocalSite, sender: Sender, *brought: Token) -> bool:
-    """Say whether the door answers a message that brings along what rests on these delegations."""
-    to = encode_did_key(here.key.public)
-    tokens = CapabilityContext(sender.did, provide=brought).provide(
-        sender.key,
-        target_did=to,
-        own_id=sender.did,
-        target_id=to,
-        expires_ns=time.time_ns() + 60 * 10**9,
-        invoke=[WHO],
-    )
-    reply = parse_reply(invocation.receive(sender.message(here.handle, WHO, {}, capabilities=tokens)))
-    return reply.get("Text") == sender.did
 
 
 def test_blocked_site_is_denied_despite_its_tokens(here: LocalSite) -> None:

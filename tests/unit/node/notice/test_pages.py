@@ -11,7 +11,7 @@ from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
 from node.notice.selectors import format_notices_group
 from node.notice.services import notify_person
-from tests.unit.node.notice.conftest import ask, raise_notice, run_worker
+from tests.support.node.notices import ask, raise_notice, run_worker
 
 pytestmark = pytest.mark.slow
 

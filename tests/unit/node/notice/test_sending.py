@@ -24,8 +24,8 @@ from node.notice.deliveries import deliver_next_notice, route_new_notices
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators, notify_person
 from node.workers.stopping import Interrupted
+from tests.support.node.notices import ask, raise_notice, run_worker
 from tests.support.receivers import HOST, WebhookReceiver
-from tests.unit.node.notice.conftest import ask, raise_notice, run_worker
 from workers.notice.senders import send_to_channel
 from workers.storage.files.web import ALLOWED_VARIABLE
 

@@ -11,7 +11,6 @@ import pytest
 from django.utils import timezone
 
 from capabilities import services
-from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
@@ -29,51 +28,24 @@ from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
 from node.peers.services import peers
-from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
-from tests.support.node.messaging import Sender, create_local_site, parse_reply
+from tests.support.node.fake_site import ADDRESS, FakeSite
+from tests.support.node.invitations import (
+    END,
+    INVITE,
+    JOIN,
+    accept_invitation,
+    create_invitation,
+    get_problem_code,
+    here,
+    invoke,
+    make_link,
+    there,
+)
+from tests.support.node.messaging import Sender, parse_reply
+
+__all__ = ["here", "there"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-NS = 1_000_000_000
-INVITE, JOIN, END = "/dms/node/peers/invite", "/dms/node/peers/join", "/dms/node/peers/end"
-DAY = 86_400 * NS
-
-
-@pytest.fixture
-def here(monkeypatch):
-    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    with create_local_site() as made:
-        yield made
-
-
-@pytest.fixture
-def there(here):
-    with make_reachable(FakeSite()) as other:
-        yield other
-
-
-def invoke(identity, path, **payload):
-    return invocation.invoke(identity=identity, path=path, payload=payload, source="rest").wire()
-
-
-def create_invitation(here, **payload) -> InvitationLink:
-    return InvitationLink.parse(invoke(here.root, INVITE, **payload)["Link"])
-
-
-def accept_invitation(
-    here, link: InvitationLink, guest: FakeSite, *, token: Token | None = None, **changes
-) -> dict[str, Any]:
-    """Use a link at the door, as the guest's site does."""
-    record = changes.pop("record", None) or guest.record()
-    token = token or guest.token(here.node.identity.did, *link.asks)
-    payload = {
-        "Record": record.document(),
-        "Token": TokenList((token,)).document(),
-        "Proof": guest.key.sign(invitations.build_join_signing_bytes(link.holder, record.signature)).hex(),
-    } | changes
-    message = Sender(link.key).message(
-        here.handle, joining.ACCEPT, payload, sender=Handle.from_key(link.key.public)
-    )
-    return parse_reply(invocation.receive(message.to_json()))
 
 
 def hello(here, guest: FakeSite) -> dict[str, Any]:
@@ -86,10 +58,6 @@ def hello(here, guest: FakeSite) -> dict[str, Any]:
 def anchors(kind: str) -> list[tuple[str, str]]:
     rows = Anchor.objects.filter(kind=kind, token__isnull=False)
     return [(token.issuer, token.subject) for token in (Token.parse(row.token) for row in rows)]
-
-
-def get_problem_code(document: dict[str, Any]) -> str:
-    return str(document.get("type", "")).rpartition(":")[2]
 
 
 def test_guest_joins_once_and_gets_the_offered_capabilities(here):
@@ -204,20 +172,6 @@ def test_inviter_cannot_offer_capabilities_they_lack(here):
         with pytest.raises(Refusal) as refused:
             invoke(here.root, INVITE, Can=[path])
         assert refused.value.code == "too_much"
-
-
-def make_link(host: FakeSite, **changes) -> InvitationLink:
-    found: dict[str, Any] = {
-        "did": host.did,
-        "name": host.name,
-        "addresses": (ADDRESS,),
-        "key": PrivateKey.generate(),
-        "expires_ns": time.time_ns() + DAY,
-        "until_ns": time.time_ns() + 30 * DAY,
-        "offers": invitations.BASE_CAPABILITIES,
-        "asks": invitations.BASE_CAPABILITIES,
-    } | changes
-    return InvitationLink(**found).sign(host.key)
 
 
 def welcoming(host: FakeSite, here, **changes):

@@ -23,8 +23,7 @@ from node.peers.services.invitations import ACCEPT
 from node.peers.services.peers import record_peer_event
 from node.site.rules import list_invitation_warnings, list_site_invitation_warnings
 from tests.support.node.fake_site import FakeSite
-from tests.support.node.messaging import Sender, parse_reply
-from tests.unit.node.peers.test_joining import (
+from tests.support.node.invitations import (
     JOIN,
     accept_invitation,
     create_invitation,
@@ -34,6 +33,7 @@ from tests.unit.node.peers.test_joining import (
     make_link,
     there,
 )
+from tests.support.node.messaging import Sender, parse_reply
 
 __all__ = ["here", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

@@ -12,7 +12,7 @@ from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.translate import translate_compose
 from node.allowance.rules import ALLOWANCES
-from tests.unit.workers.executors.test_docker_spec import AROUND, make_request
+from tests.support.executors.docker_requests import AROUND, make_request
 from workers.executors.docker.rules import container, state
 from workers.executors.docker.rules.healthcheck import parse_image_healthcheck
 from workers.executors.docker.starting.resumptions import fingerprint_container

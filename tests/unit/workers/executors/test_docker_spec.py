@@ -11,33 +11,11 @@ from hypothesis import strategies as st
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
+from tests.support.executors.docker_requests import AROUND, make_request
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.gpu import build_gpu_options
 from workers.executors.docker.rules import container, state
-from workers.executors.order import ExecutionRequest, Mount
-
-AROUND = container.HostSettings(
-    network="dms-net", bind_address="0.0.0.0", pids_max=64, log_max_bytes=1000, host_config={}
-)
-
-
-def make_request(**changes: Any) -> ExecutionRequest:
-    values: dict[str, Any] = {
-        "execution_id": "e",
-        "allocation_id": "d_n.a",
-        "deployment_id": "d",
-        "attempt": 1,
-        "node_did": "did:key:n",
-        "owner_did": "did:key:o",
-        "type": "task",
-        "workload": Workload.from_params(changes.pop("params", {"image": "app"})),
-        "cpu_centicores": 150,
-        "ram_bytes": 1 << 30,
-        "disk_bytes": 1 << 30,
-        "dns_name": "web",
-        "work_dir": Path("/nowhere"),
-    }
-    return ExecutionRequest(**(values | changes))
+from workers.executors.order import Mount
 
 
 def test_container_config_has_the_requested_ports_mounts_and_limits() -> None:

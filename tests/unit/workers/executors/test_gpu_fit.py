@@ -10,8 +10,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.launch.doctor.gpu import check_gpu_suspend, check_toolkit_version
 from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import NVIDIA_HOOK
-from tests.support.nvidia import emulate_driver
-from tests.unit.workers.executors.test_nvidia import make_gpu_facts
+from tests.support.nvidia import emulate_driver, make_gpu_facts
 from workers.executors.base import ExecutorError
 from workers.executors.docker.gpu import choose_gpu_options, must_avoid_toolkit
 from workers.executors.docker.rules.cuda import COMPAT_FOLDER, check_cuda

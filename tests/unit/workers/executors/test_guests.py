@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from deployments.access.worker_interfaces import ExecCommand
-from tests.unit.workers.executors.test_docker_spec import make_request
+from tests.support.executors.docker_requests import make_request
 from workers.executors.base import ExecutorError
 from workers.executors.vm.agent import AgentCommand, GuestAgent
 from workers.executors.vm.firmware import UefiFirmware, search_firmware_folders

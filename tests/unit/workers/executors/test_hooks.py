@@ -13,7 +13,7 @@ from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
 from deployments.spec.translate import translate_compose
 from deployments.spec.translate.notes import Translation
-from tests.unit.workers.executors.test_docker_spec import make_request
+from tests.support.executors.docker_requests import make_request
 from workers.executors.docker.hooks.journal import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal
 from workers.executors.docker.hooks.rules import build_hook_request
 

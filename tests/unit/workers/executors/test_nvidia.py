@@ -7,14 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.nvidia import ADDRESSES, UUIDS, emulate_driver
+from tests.support.nvidia import UUIDS, emulate_driver, make_gpu_facts
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.gpu import build_gpu_options
-
-
-def make_gpu_facts(number: int, **fields: Any) -> dict[str, Any]:
-    return {"vendor": "NVIDIA", "uuid": UUIDS[number], "pci_address": ADDRESSES[number]} | fields
 
 
 def test_a_container_gets_its_own_device_files_and_the_libraries(tmp_path: Path) -> None:

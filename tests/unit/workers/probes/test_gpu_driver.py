@@ -7,8 +7,8 @@ import threading
 from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
+from tests.support.gpus.fake_nvml import FakeNvml
 from tests.support.services import wait_for
-from tests.unit.workers.probes.test_gpu_probe import FakeNvml
 from workers.probes import gpu_driver
 from workers.probes.gpu import read_gpus
 from workers.probes.gpu_nvidia import read_gpu_processes

@@ -5,25 +5,11 @@ A contract test: the names that the stand-in adds are checked against the real `
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
-
 import pynvml
 
 from node.machine.rules.gpus import Gpu
-from tests.unit.workers.probes.test_gpu_probe import GIB, FakeNvml
+from tests.support.gpus.fake_nvml import GIB, HELD, BusyNvml, FakeNvml
 from workers.probes.gpu_use import take_gpu_snapshot
-
-HELD = Gpu(index=0, vendor="NVIDIA", model="NVIDIA A10", uuid="GPU-0", vram_bytes=8 * GIB)
-
-
-class BusyNvml(FakeNvml):
-    """Two cards; on the first run processes 7 and 8, the second names its processes without their memory."""
-
-    def nvmlDeviceGetComputeRunningProcesses_v3(self, handle: int) -> list[Any]:
-        if handle == 1:
-            return [SimpleNamespace(pid=9, usedGpuMemory=None)]
-        return [SimpleNamespace(pid=7, usedGpuMemory=GIB), SimpleNamespace(pid=8, usedGpuMemory=2 * GIB)]
 
 
 def test_process_query_function_exists_in_the_real_nvml_module() -> None:

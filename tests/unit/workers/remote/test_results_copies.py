@@ -43,9 +43,9 @@ from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import upsert_peer
 from tests.support.deployments import factories
+from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
-from tests.unit.workers.remote.test_of_other_sites import here, row, there
 from workers.executors.base import ExecutionState
 from workers.remote import results_copies
 from workers.storage.browse.local_process import FileProcess, build_program_argument

@@ -25,8 +25,8 @@ from deployments.storage.files.services import load_recorded_results, record_res
 from deployments.storage.files.views import build_results_response
 from node.actors.rules.envelope import Envelope
 from tests.support.archives import make_archive
+from tests.support.node.remote_logs import LogProvider, here, row, there
 from tests.support.rows import make_spec_document
-from tests.unit.workers.remote.test_of_other_sites import LogProvider, here, row, there
 from workers.remote.logs import list_pending_remote_logs
 from workers.remote.results import fetch_if_due, list_pending_remote_results
 from workers.streams.log import retention, storage

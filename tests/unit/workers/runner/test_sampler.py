@@ -13,7 +13,7 @@ from deployments.models import Allocation, AllocationSample
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.support.deployments import factories
-from tests.unit.workers.probes.test_gpu_use import HELD, BusyNvml
+from tests.support.gpus.fake_nvml import HELD, BusyNvml
 from workers.executors.base import Cause, ExecutionStats, ExecutorError
 from workers.probes.gpu_use import take_gpu_snapshot
 from workers.runner import samples

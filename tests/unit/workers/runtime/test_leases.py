@@ -14,10 +14,10 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
 from node.workers.rules import HOST_VARIABLE
 from tests.support.deployments.fake_orchestrator import allocate
+from tests.support.node.committed_job import ID, here, orchestrator  # noqa: F401 - fixtures
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite
 from tests.support.runner import InlineRunner
-from tests.unit.workers.tasks.test_jobs_told import ID, here, orchestrator  # noqa: F401 - fixtures
 from workers.runtime import leases
 from workers.runtime.leases import JobLeaseKeeper
 

@@ -18,8 +18,8 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import iter_chunk_sizes
-from dmsweb.client.files.scan import scan_into_bundle
 from node.volume.person_keys import build_keeper_id
+from tests.support.storage.file_store import FakeStoreNode, upload_folder
 from workers.executors.order import ContainerView
 from workers.storage.files.inputs import fetch_bundle_and_run
 from workers.storage.files.store import BundleStore, MissingChunkError
@@ -41,11 +41,6 @@ def folder(tmp_path: Path) -> Path:
     Path(os.fsdecode(os.fsencode(top) + b"/\xff")).write_text("x")
     (top / "link").symlink_to("sub/large")
     return top
-
-
-def upload_folder(store: BundleStore, path: Path) -> str:
-    """Upload a folder as the command line does, without a site."""
-    return scan_into_bundle(path, lambda digest, data: store.add(data), dated=True).digest
 
 
 def test_folder_round_trips_through_the_store(tmp_path: Path, folder: Path) -> None:
@@ -90,22 +85,6 @@ def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> Non
         )
     ) as tar:
         assert tar.getnames() == ["model.bin"]
-
-
-class FakeStoreNode:
-    """Another node that has everything, and sometimes sends nonsense."""
-
-    name = "the other node"
-
-    def __init__(self, store: BundleStore) -> None:
-        self._store = store
-        self.asked: list[str] = []
-
-    def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        yield b"not asked for"
-        for part in (part for group in groups for part in group):
-            self.asked.append(part)
-            yield self._store.read(part)
 
 
 def test_damaged_chunk_is_detected_and_fetched_again(tmp_path: Path, folder: Path) -> None:

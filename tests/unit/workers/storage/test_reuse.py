@@ -14,7 +14,7 @@ import pytest
 from django.conf import settings
 
 from node.volume.person_keys import append_person_key, build_keeper_id
-from tests.unit.workers.storage.test_file_store import FakeStoreNode, upload_folder
+from tests.support.storage.file_store import FakeStoreNode, upload_folder
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.inputs import fetch_bundle_and_run
 from workers.storage.files.store import BundleStore

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import io
 import random
 import subprocess
 import tarfile
@@ -18,6 +17,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from tests.support.examples import get_search_seed
 from tests.support.require import require
+from tests.support.storage.file_store import pack_files, read_files
 from workers.storage.files import tar_upload
 from workers.storage.files.store import BundleStore
 from workers.storage.files.tar_upload import TarUpload
@@ -29,21 +29,6 @@ MIB = 1 << 20
 @pytest.fixture
 def store(tmp_path: Path) -> BundleStore:
     return BundleStore.for_owner(tmp_path / "home", "did:key:zOwner")
-
-
-def pack_files(*files: tuple[str, bytes]) -> bytes:
-    archive = io.BytesIO()
-    with tarfile.open(fileobj=archive, mode="w") as tar:
-        for name, content in files:
-            info = tarfile.TarInfo(name)
-            info.size = len(content)
-            tar.addfile(info, io.BytesIO(content))
-    return archive.getvalue()
-
-
-def read_files(store: BundleStore, digest: str) -> dict[str, bytes]:
-    entries = (entry for entry in store.read_entries(digest) if entry.type != "folder")
-    return {entry.path.decode(): entry.to or b"".join(store.content(entry)) for entry in entries}
 
 
 @pytest.mark.parametrize(

@@ -34,10 +34,10 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import record_peer_failure, upsert_peer
 from node.selectors import get_own_site_name
+from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
-from tests.unit.workers.remote.test_of_other_sites import here, row, there
-from tests.unit.workers.storage.test_file_store import upload_folder
+from tests.support.storage.file_store import upload_folder
 from workers.remote.results import SiteResultsSource
 from workers.storage.files import fetcher
 from workers.storage.files.inputs import fetch_bundle_and_run

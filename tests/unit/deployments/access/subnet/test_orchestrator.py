@@ -29,8 +29,8 @@ from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.fake_routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.support.deployments.lost_nodes import mark_lost, mark_lost_long_ago
 from tests.support.deployments.updates import change_ensemble
-from tests.unit.deployments.engine.test_lost_machines import mark_lost, mark_lost_long_ago
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Nodes = tuple[Node, Node, Node]

@@ -3,21 +3,13 @@
 from __future__ import annotations
 
 import pytest
-import time_machine
 
-from deployments.billing.cost.services import meter
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
-from tests.support.deployments.billing import BEGIN, MachineClocks, PartnerSite
+from tests.support.deployments.billing import PartnerSite, machine
 
-
-@pytest.fixture
-def machine(monkeypatch):
-    with time_machine.travel(BEGIN, tick=False) as traveller:
-        made = MachineClocks(traveller)
-        monkeypatch.setattr(meter, "read_clock", made.read)
-        yield made
+__all__ = ["machine"]
 
 
 @pytest.fixture

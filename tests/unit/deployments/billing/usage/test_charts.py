@@ -24,8 +24,8 @@ from deployments.billing.usage.rules import (
 )
 from deployments.billing.usage.selectors import list_usage
 from deployments.billing.usage.services import roll_up_usage
-from tests.unit.deployments.billing.usage.test_usage import BEGAN, create_sampled_workload
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
+from tests.support.deployments.usage import BEGAN, create_sampled_workload
 
 __all__ = ["site"]
 NOW = datetime(2026, 3, 30, 10, 30, tzinfo=UTC)

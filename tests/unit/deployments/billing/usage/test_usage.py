@@ -2,48 +2,24 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 
-from capabilities.models import Identity
 from capabilities.services import ensure_peer_identity
 from deployments.billing.usage.rules import By, Period
 from deployments.billing.usage.selectors import list_usage
 from deployments.billing.usage.services import roll_up_usage
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
+from deployments.models import AllocationAttempt, AllocationSample, UsageHour
 from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
+from tests.support.deployments.usage import BEGAN, create_sampled_workload
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-BEGAN = datetime(2026, 5, 4, 10, 30, tzinfo=UTC)
-GIB = 1 << 30
-
-
-def create_sampled_workload(site: BehaviorSite, who: Identity, minutes: int = 90) -> Allocation:
-    """A workload that has used one core and 1 GiB of memory since BEGAN, with a sample each minute."""
-    made = factories.submit_ensemble(
-        site.node, who, factories.make_ensemble({"one": factories.make_allocation()})
-    ).pk
-    deployment_advance(made)
-    row = Allocation.objects.get(deployment=made)
-    assert factories.started(row)
-    AllocationAttempt.objects.filter(allocation=row).update(started_at=BEGAN)
-    AllocationSample.objects.bulk_create(
-        AllocationSample(
-            allocation=row,
-            at=BEGAN + timedelta(minutes=minute),
-            attempt=1,
-            cpu_ns=minute * 60 * 10**9,
-            ram_used_bytes=GIB,
-        )
-        for minute in range(minutes)
-    )
-    return Allocation.objects.get(pk=row.pk)
 
 
 def cpu_s(lines) -> list[int]:

@@ -21,8 +21,8 @@ from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from tests.support import reports
 from tests.support.deployments import factories
+from tests.support.deployments.manual_update import UpdatingDeployment
 from tests.support.deployments.updates import make_service
-from tests.unit.deployments.engine.test_updating import UpdatingDeployment
 
 CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
 

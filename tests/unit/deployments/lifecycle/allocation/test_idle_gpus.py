@@ -16,12 +16,12 @@ from deployments.lifecycle.allocation.rules.idle import (
     measure_gpu_idleness,
 )
 from deployments.lifecycle.allocation.services.idle import check_idle_gpus
-from deployments.models import Allocation, AllocationSample, DeploymentEvent
+from deployments.models import Allocation, DeploymentEvent
 from node.models import Node
 from tests.support.deployments import factories
+from tests.support.deployments.usage import MINUTE, replace_gpu_samples
 
 NOW = timezone.now()
-MINUTE = timedelta(minutes=1)
 
 
 def looks(*loads: float | None) -> list[tuple[datetime, list[dict[str, float | None]]]]:
@@ -65,16 +65,6 @@ def test_idle_gpu_holder_is_stopped_only_after_a_notice_announced_it() -> None:
     assert due(IdleGpuNotice(late)) is IdleGpuAction.WARN, "the owner has changed the rule since"
     assert due(IdleGpuNotice(early, end_after_h=2), 30) is IdleGpuAction.IN_USE
     assert due(IdleGpuNotice(early, in_use=True)) is IdleGpuAction.WARN
-
-
-def replace_gpu_samples(row: Allocation, now: datetime, load: float) -> None:
-    """Replace the samples by those of 70 minutes with one load."""
-    row.samples.all().delete()
-    gpus = [{"index": 0, "model": "NVIDIA A10", "busy_percent": load}]
-    AllocationSample.objects.bulk_create(
-        AllocationSample(allocation=row, attempt=row.attempt, at=now - MINUTE * number, gpus=gpus)
-        for number in range(70)
-    )
 
 
 @pytest.mark.django_db

@@ -7,42 +7,24 @@ from datetime import timedelta
 
 import pytest
 import yaml
-from django.conf import settings
 
 from deployments.models import Deployment
-from deployments.operations.chain_release import advance_waiting_work
 from deployments.placement.quota.services import set_quota
-from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, scene
-from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, make_nightly_ensemble
-from workers.storage.files.store import BundleStore
+from tests.support.deployments.chains import (
+    PREPARE,
+    RESULTS,
+    advance_chain,
+    get_bundle_store,
+    make_web_ensemble,
+    submit_after,
+)
+from tests.support.deployments.scene import scene
+from tests.support.deployments.schedules import _travelling, clock, make_nightly_ensemble
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["_travelling", "clock", "scene"]
-PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
-RESULTS = {"Name": "prepare", "Results": "/in"}
-
-
-def make_web_ensemble(image="web:1", **params):
-    return factories.make_ensemble({"web": make_service(image, **params)})
-
-
-def get_bundle_store(scene):
-    return BundleStore.for_owner(settings.DMS_HOME.root, scene.alice.did)
-
-
-def submit_after(scene, name, tree, *after):
-    return scene.ask("new", Name=name, Ensemble=tree, After=list(after))["EnsembleID"]
-
-
-def advance_chain(scene, key):
-    scene.key = key
-    advance_waiting_work(
-        key, lambda allocation: False, lambda owner, sources: store_bundle(get_bundle_store(scene), "made")
-    )
-    scene.work()
 
 
 def running(scene):

@@ -6,9 +6,8 @@ import pytest
 
 from deployments.models import Deployment
 from tests.support.deployments import factories
-from tests.unit.deployments.lifecycle.chain.test_afterwards import submit_after
-from tests.unit.deployments.lifecycle.chain.test_current_results import advance, make_job
-from tests.unit.deployments.operations.change.conftest import scene
+from tests.support.deployments.chains import advance, make_job, submit_after
+from tests.support.deployments.scene import scene
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,6 @@ import shutil
 import pytest
 from django.utils import timezone
 
-from deployments.lifecycle.chain.selectors import list_due_waiters
 from deployments.models import Allocation, Array, Deployment
 from deployments.operations.array.feeder import advance_array
 from deployments.operations.chain_release import advance_waiting_work
@@ -16,14 +15,15 @@ from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.formats.results import AttemptResults
 from deployments.storage.files.services import record_results
-from tests.support.deployments import factories
-from tests.unit.deployments.lifecycle.chain.test_afterwards import (
+from tests.support.deployments.chains import (
     RESULTS,
+    advance,
     get_bundle_store,
+    make_job,
     make_web_ensemble,
     submit_after,
 )
-from tests.unit.deployments.operations.change.conftest import make_service, scene
+from tests.support.deployments.scene import scene
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.files.result_bundles import bundle_results
 from workers.streams.log import storage
@@ -31,20 +31,6 @@ from workers.streams.log import storage
 pytestmark = pytest.mark.slow
 
 __all__ = ["scene"]
-
-
-def make_job(image="job:1", **params):
-    return factories.make_ensemble(
-        {"job": make_service(image, more={"results": ["/out"]}, **params) | {"type": "task"}}
-    )
-
-
-def advance(scene, key, gather=bundle_results):
-    if key in list_due_waiters():
-        advance_waiting_work(key, lambda allocation: False, gather)
-    scene.key = key
-    scene.work()
-    return scene.row
 
 
 def finish(scene, key, content, *left_out):

@@ -13,24 +13,7 @@ from dmsweb.accounts.services import create_user
 from dmsweb.home import Home
 from node.outside import OUTSIDE as NODE
 from tests.support.deployments import factories
-from tests.support.deployments.compose_project import Project
-
-COMPOSE = """
-name: shop
-services:
-  db:
-    image: registry.example.org/db:17
-    environment: {USER: shop, PASSWORD: "${secret:DB_PASSWORD}", ZONE: UTC}
-    volumes: ["data:/data", "/scratch", "./db.conf:/etc/db.conf:ro"]
-  web:
-    build: app
-    depends_on: [db]
-    ports: ["20080:80", "20443:443"]
-    volumes: ["./site:/site:ro", "./config:/config"]
-  worker:
-    image: registry.example.org/worker:1
-volumes: {data: {}}
-"""
+from tests.support.deployments.compose_project import COMPOSE, Project
 
 
 @pytest.fixture

@@ -19,9 +19,8 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.issued_values import refresh_instance_secrets
-from tests.support.deployments.compose_project import Project
+from tests.support.deployments.compose_project import COMPOSE, Project
 from tests.support.releases import V0_2, get_release_source
-from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 
 pytestmark = pytest.mark.slow
 

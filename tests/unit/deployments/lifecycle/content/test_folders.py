@@ -18,9 +18,8 @@ from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
 from dmsweb.client.files.compose import translate_compose_files
 from dmsweb.client.files.uploads import Uploads
-from tests.support.deployments.compose_project import Project
+from tests.support.deployments.compose_project import COMPOSE, Project
 from tests.support.require import require
-from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from workers.storage.volume.folders import get_seed_path, lock_new_volumes, prepare_volume_mounts
 
 

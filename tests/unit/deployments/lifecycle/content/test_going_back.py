@@ -27,8 +27,7 @@ from deployments.storage.image.retention import (
 from deployments.storage.image.rules import PinnedImage
 from deployments.storage.secret.issued_values import issue_instance_secrets, refresh_instance_secrets
 from tests.support.deployments import factories
-from tests.support.deployments.compose_project import Project
-from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
+from tests.support.deployments.compose_project import COMPOSE, Project
 from workers.storage.files import cleanup
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,7 @@ from django.conf import settings
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from tests.support.deployments.compose_project import Project
-from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
+from tests.support.deployments.compose_project import COMPOSE, Project
 from workers.storage.files.seeds import record_volume_seed
 from workers.storage.files.store import BundleStore
 from workers.storage.files.volume_bundles import (

@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import Any
-
 import pytest
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
-from deployments.models import Allocation, Deployment
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.services import create_user
-from node.actors.invocation import invoke
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Onboarding, Reservation
 from node.status.metrics import render_prometheus_metrics
 from node.workers.services import mark_node_offline
 from tests.support.deployments import factories
+from tests.support.deployments.node_removal import mark_lost, remove_node, start_on_node
 from tests.support.deployments.updates import run_until_settled
-from tests.unit.deployments.lifecycle.nodes.test_pausing import deploy
+from tests.support.deployments.workspaces import deploy
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 
 
 @pytest.fixture
@@ -44,34 +39,6 @@ def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     handle_node_heartbeat(further, timezone.now(), starting=True)
     return host, further
-
-
-def start_on_node(node: Node, host: Node) -> Deployment:
-    deployment = factories.submit_ensemble(
-        host,
-        factories.make_owner(),
-        factories.make_ensemble(
-            {"one": factories.make_allocation("service")},
-            nodes={"here": {"allocations": ["one"], "peer": node.peer_id}},
-        ),
-    )
-    deployment_advance(deployment.pk)
-    row = deployment.allocations.get()
-    assert row.node == node
-    factories.started(row)
-    assert deployment_advance(deployment.pk) == states.RUNNING
-    return deployment
-
-
-def remove_node(host: Node, root: Identity, **payload: Any) -> dict[str, Any]:
-    return invoke(
-        identity=root, path="/dms/node/workers/end", payload=payload, source="rest", node=host
-    ).wire()
-
-
-def mark_lost(node: Node) -> None:
-    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
-    assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
 def test_work_on_a_lost_node_keeps_running_status_and_gets_a_timeline_event(two: tuple[Node, Node]) -> None:

@@ -20,14 +20,15 @@ from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories, fake_provider
+from tests.support.deployments.predicted_facts import check_predicted_facts
+from tests.support.deployments.remote_pair import release
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
     make_service_ensemble,
     run_until_settled,
 )
-from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.remote.test_changing_parts import release
+from tests.support.deployments.workspaces import deploy, make_workspace
 
 __all__ = ["check_predicted_facts", "release"]
 pytestmark = pytest.mark.slow
@@ -38,20 +39,6 @@ with_provider = pytest.mark.django_db(transaction=True, databases=["default", "n
 def node(monkeypatch, db):
     monkeypatch.setattr(OUTSIDE, "probe", None)
     return factories.make_node()
-
-
-def make_workspace(version=1):
-    allocation = make_service(version)
-    allocation["execution"]["keep_container"] = True
-    return allocation
-
-
-def deploy(node, ensemble=None):
-    deployment = factories.submit_ensemble(
-        node, factories.make_owner(), ensemble or make_service_ensemble(lab=make_workspace())
-    )
-    run_until_settled(deployment)
-    return deployment
 
 
 def take_back(node, *, notice=timedelta()):

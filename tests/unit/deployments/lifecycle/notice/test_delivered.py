@@ -45,8 +45,8 @@ from tests.support.deployments.notice_causes import (
 from tests.support.node.fake_site import make_reachable
 from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
 from tests.support.node.messaging import LocalSite
+from tests.support.node.notices import run_worker
 from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
-from tests.unit.node.notice.conftest import run_worker
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 

@@ -35,8 +35,8 @@ from tests.support.deployments.notice_causes import (
     make_single_ensemble,
     start_job,
 )
+from tests.support.deployments.usage import replace_gpu_samples
 from tests.support.node.messaging import LocalSite
-from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import replace_gpu_samples
 from workers.storage.volume.limits import warn_near_disk_limit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -15,7 +15,7 @@ from deployments.lifecycle.allocation.services.names import find_layout_executor
 from deployments.models import Allocation, Deployment
 from node.outside import OUTSIDE
 from tests.support.deployments.arrays import Batch
-from tests.unit.dmsweb.conftest import People, people  # noqa: F401
+from tests.support.web.people import People, people  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

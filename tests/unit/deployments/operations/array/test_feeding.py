@@ -30,8 +30,8 @@ from node.notice.models import Notice
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import TASK, Batch, ask
-from tests.unit.dmsweb.conftest import People, people  # noqa: F401
-from tests.unit.workers.storage.test_file_store import upload_folder
+from tests.support.storage.file_store import upload_folder
+from tests.support.web.people import People, people  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from deployments.placement.price.services import sum_hourly_price
 from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

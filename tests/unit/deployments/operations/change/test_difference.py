@@ -11,7 +11,7 @@ from deployments.operations.change.rules.difference import Difference, add_downt
 from deployments.operations.change.rules.fields import diff_fields
 from dmsweb.cli.change.differences import format_difference_lines
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
+from tests.support.deployments.scene import make_service, make_shop_ensemble
 
 
 def between(before: dict[str, Any], after: dict[str, Any]) -> Difference:

@@ -13,7 +13,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version import selectors, services
 from dmsweb.accounts.token.services import create_api_token
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from deployments.models import Version
 from deployments.spec.ensemble.model import Ensemble
 from node.models import Node
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 MIB = 1 << 20

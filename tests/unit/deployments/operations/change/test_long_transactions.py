@@ -17,7 +17,7 @@ from deployments.operations.array.feeder import advance_array
 from dmsweb.database.sqlite.gate import WriteGate
 from node.models import Onboarding
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service
+from tests.support.deployments.scene import make_service
 
 pytestmark = [
     pytest.mark.slow,

@@ -14,8 +14,8 @@ from deployments.spec.ensemble import parse_ensemble
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
 from tests.support.deployments import factories
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from tests.support.random_words import strip_random_words
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from deployments.services.stop import stop_overdue_deployments
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.client.single_task import SingleTask, render_valid_ensemble
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import Scene, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 GIB = 1 << 30

@@ -15,7 +15,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow
 

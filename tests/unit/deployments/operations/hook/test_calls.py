@@ -17,11 +17,11 @@ from deployments.operations.hook.next_version import build_hook_change
 from deployments.storage.files.services import list_file_digests_in_use
 from node.notice.models import Notice
 from tests.support.deployments import factories
+from tests.support.deployments.hooks import TOKEN, HookedDeployment
 from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from tests.support.deployments.updates import run_until_settled
 from tests.support.git_server import run_git
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, make_shop_ensemble
-from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.repository import Repository
 from deployments.spec.template.library import FORM_SUFFIX
+from tests.support.deployments.hooks import TOKEN, HookedDeployment
 from tests.support.git_server import run_git, serve_repositories
-from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE, can_send_login

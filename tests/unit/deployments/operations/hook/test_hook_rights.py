@@ -19,9 +19,9 @@ from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import get_upload_store
 from node.logger.rules.lines import redact_credentials
+from tests.support.deployments.hooks import TOKEN, HookedDeployment
+from tests.support.deployments.scene import make_service, make_shop_ensemble
 from tests.support.git_server import run_git
-from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
-from tests.unit.deployments.operations.hook.conftest import TOKEN, HookedDeployment
 
 pytestmark = pytest.mark.slow
 

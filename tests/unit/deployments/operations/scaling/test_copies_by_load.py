@@ -22,7 +22,10 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.capability.rules.preferences import GUEST_HOURS
 from tests.support.deployments import factories
+from tests.support.deployments.behaviors import site
 from tests.support.deployments.idle_time import fall_asleep
+from tests.support.deployments.notebooks import DATA, ask, start_notebook, unmeasured, wake_deployment
+from tests.support.deployments.predicted_facts import check_predicted_facts
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
@@ -30,15 +33,6 @@ from tests.support.deployments.updates import (
     run_until_settled,
     run_worker_step,
 )
-from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.operations.sleep.test_sleep import (
-    DATA,
-    ask,
-    start_notebook,
-    unmeasured,
-    wake_deployment,
-)
-from tests.unit.deployments.test_behaviors import site
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -2,66 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from typing import Any
+from tests.support.deployments.scene import Scene, make_service, scene  # noqa: F401
+from tests.support.deployments.schedules import _travelling, clock
 
-import pytest
-import time_machine
-from django.utils import timezone
-
-from deployments.models import Deployment, Schedule, ScheduleRun
-from deployments.operations.schedule.clock import advance_schedule
-from deployments.rules.states import UNFINISHED
-from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import Scene, make_service, scene  # noqa: F401
-
-# A Friday, two days before summer time begins in Europe.
-BEGIN = datetime(2027, 3, 26, 12, 0, 30, tzinfo=UTC)
-
-
-def make_nightly_ensemble(image: str = "job:1", **root: Any) -> dict[str, Any]:
-    """Return an ensemble of one task."""
-    return factories.make_ensemble(
-        {"job": make_service(image) | {"type": "task"}}, metadata={"name": "nightly"}, **root
-    )
-
-
-@dataclass
-class ScheduleClock:
-    scene: Scene
-    traveller: Any
-
-    def set(self, when: str = "0 * * * *", tree: dict[str, Any] | None = None, **more: Any) -> dict[str, Any]:
-        return self.scene.ask("schedule/set", Ensemble=tree or make_nightly_ensemble(), When=when, **more)
-
-    def at(self, moment: datetime | timedelta, *, work: bool = True) -> None:
-        """Move the clock, take the step of every schedule, and with `work` let the deployments do theirs."""
-        self.traveller.move_to(timezone.now() + moment if isinstance(moment, timedelta) else moment)
-        for key in Schedule.objects.values_list("pk", flat=True):
-            advance_schedule(key, timezone.now())
-        if work:
-            self.work()
-
-    def work(self) -> None:
-        for self.scene.key in Deployment.objects.filter(status__in=UNFINISHED).values_list("pk", flat=True):
-            self.scene.work()
-
-    def runs(self, pattern: str = "%H:%M") -> list[tuple[str, str]]:
-        """Return the due time in UTC and the stored state of each run, the oldest first."""
-        return [(format(row.due_at, pattern), row.state) for row in ScheduleRun.objects.order_by("pk")]
-
-    def shown(self, name: str = "nightly") -> dict[str, Any]:
-        return self.scene.ask("info/schedule", ID=name)
-
-
-@pytest.fixture
-def _travelling() -> Iterator[Any]:
-    with time_machine.travel(BEGIN, tick=False) as traveller:
-        yield traveller
-
-
-@pytest.fixture
-def clock(_travelling: Any, scene: Scene) -> ScheduleClock:  # noqa: F811
-    return ScheduleClock(scene, _travelling)
+__all__ = ["_travelling", "clock"]

@@ -13,8 +13,8 @@ from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.notice.models import Notice
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
-from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
+from tests.support.deployments.scene import make_service, make_shop_ensemble
+from tests.support.deployments.schedules import ScheduleClock
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from deployments.storage.files.services import list_file_digests_in_use
 from deployments.storage.image.selectors import list_pending_images
 from node.models import Volume
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
-from tests.unit.deployments.operations.schedule.conftest import ScheduleClock
+from tests.support.deployments.scene import make_service, make_shop_ensemble
+from tests.support.deployments.schedules import ScheduleClock
 
 pytestmark = pytest.mark.slow
 

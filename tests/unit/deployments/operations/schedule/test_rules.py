@@ -15,7 +15,7 @@ from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 from deployments.spec.translate import translate_compose
-from tests.unit.deployments.operations.schedule.conftest import make_nightly_ensemble
+from tests.support.deployments.schedules import make_nightly_ensemble
 
 FIRST = datetime(2027, 1, 1, tzinfo=UTC)
 

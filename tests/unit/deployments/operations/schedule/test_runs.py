@@ -17,7 +17,7 @@ from deployments.operations.schedule import checks, runs
 from deployments.operations.schedule import clock as sweep
 from deployments.operations.schedule.rules import is_run_hung
 from node.notice.models import Notice
-from tests.unit.deployments.operations.schedule.conftest import BEGIN, ScheduleClock, make_nightly_ensemble
+from tests.support.deployments.schedules import BEGIN, ScheduleClock, make_nightly_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from dmsweb.accounts.services import set_user_active
 from node.models import Node
 from node.notice.models import Notice
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, make_shop_ensemble
-from tests.unit.deployments.operations.schedule.conftest import ScheduleClock, make_nightly_ensemble
+from tests.support.deployments.scene import make_service, make_shop_ensemble
+from tests.support.deployments.schedules import ScheduleClock, make_nightly_ensemble
 
 pytestmark = pytest.mark.slow
 

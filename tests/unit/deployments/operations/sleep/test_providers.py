@@ -16,8 +16,8 @@ from deployments.services.sleep import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
 from node.models import Peer
 from tests.support.deployments.fake_provider import step_parts
-from tests.unit.deployments.needs.test_warnings import decline_command
-from tests.unit.deployments.remote.test_changing_parts import pair, release
+from tests.support.deployments.remote_pair import pair, release
+from tests.support.deployments.warnings import decline_command
 
 __all__ = ["pair", "release"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

@@ -39,9 +39,18 @@ from deployments.submission.submitted_file import apply_site_defaults
 from node.actors.invocation import invoke
 from node.models import Node, Reservation
 from node.notice.models import Notice
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
+from tests.support.deployments.behaviors import site
 from tests.support.deployments.idle_time import check_for_idleness, fall_asleep
+from tests.support.deployments.notebooks import (
+    DATA,
+    ask,
+    make_notebook,
+    start_notebook,
+    unmeasured,
+    wake_deployment,
+)
+from tests.support.deployments.predicted_facts import check_predicted_facts
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
@@ -49,41 +58,10 @@ from tests.support.deployments.updates import (
     run_until_settled,
     run_worker_step,
 )
-from tests.unit.deployments.engine.conftest import check_predicted_facts
-from tests.unit.deployments.test_behaviors import site
 from workers.tasks.orchestrate import demand
 
-__all__ = ["check_predicted_facts", "site"]
+__all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
-
-
-@pytest.fixture(autouse=True)
-def unmeasured(monkeypatch):
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-
-
-def make_notebook(**services):
-    return make_service_ensemble(**services or {"lab": make_service(cores=1.5)}) | {
-        "sleep_after": "30m",
-        "metadata": {"name": "lab"},
-    }
-
-
-def start_notebook(site, given=None, who=None, **asked):
-    row = factories.submit_ensemble(site.node, who or site.alice, given or make_notebook(), **asked)
-    run_until_settled(row)
-    return row
-
-
-def wake_deployment(row):
-    wake_sleeping_deployment(row.pk, "bob")
-    run_until_settled(row)
-    return row
-
-
-def ask(site, path, **payload):
-    return invoke(identity=site.admin, path=path, payload=payload, source="rest", node=site.node).wire()
 
 
 def test_owner_is_notified_only_before_the_first_sleep(site):

@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.django_db

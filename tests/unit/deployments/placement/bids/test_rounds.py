@@ -22,8 +22,9 @@ from deployments.placement.services.edges import measure_round_edges
 from deployments.remote.services.provider_messages import receive_site_bids
 from deployments.rules import states
 from deployments.rules.failures import Cause
-from node.models import Node, Onboarding, Peer
+from node.models import Node, Peer
 from tests.support.deployments import factories
+from tests.support.deployments.bidding import make_two_site_ensemble, offer_own_capacity
 from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_provider import (
     CHANGING,
@@ -39,14 +40,6 @@ from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-def offer_own_capacity(here: LocalSite) -> None:
-    """Let this site have room of its own."""
-    Onboarding.objects.create(
-        node=here.node, cpu_centicores=100, ram_bytes=factories.GIB, disk_bytes=10 * factories.GIB
-    )
-    Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
 
 
 def past(seconds: float, *, begun: bool) -> None:
@@ -162,18 +155,6 @@ def test_unmeasured_edge_constraint_is_not_satisfied(
     past(NUMBERS.round_uncollected_s, begun=True)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.PREPARING
-
-
-def make_two_site_ensemble(here: LocalSite, there: FakeProvider, asked: dict[str, int]) -> dict[str, Any]:
-    """Return an ensemble whose two nodes are on two sites, with an edge between them."""
-    return {
-        "allocations": {name: factories.make_allocation("service") for name in ("one", "two")},
-        "nodes": {
-            "n": {"allocations": ["one"], "peer": here.node.peer_id},
-            "m": {"allocations": ["two"], "peer": there.peer_id},
-        },
-        "edges": [{"S": "n", "T": "m"} | asked],
-    }
 
 
 def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(

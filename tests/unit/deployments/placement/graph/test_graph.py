@@ -14,7 +14,7 @@ from node.actors.invocation import invoke
 from node.graph.rules import Edge, Graph, Vertex
 from node.models import Peer
 from tests.support.deployments import factories
-from tests.unit.deployments.test_behaviors import BehaviorSite, site
+from tests.support.deployments.behaviors import BehaviorSite, site
 
 __all__ = ["site"]
 SITE = "did:key:z6MkFarAway"

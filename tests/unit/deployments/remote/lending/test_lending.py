@@ -18,7 +18,7 @@ from deployments.rules.reasons import can_waiting_help
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
-from tests.unit.deployments.remote.conftest import node, other, site  # noqa: F401 - fixtures
+from tests.support.deployments.provider_fixtures import node, other, site  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.django_db
 

@@ -12,7 +12,6 @@ import time_machine
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.models import Bid, LendingPause
 from deployments.remote.lending.pauses import find_eviction_grace_s, list_pauses
 from deployments.remote.lending.selectors import load_lending_status
@@ -23,6 +22,7 @@ from node.machine.rules.hardware import GpuUse
 from node.models import Node, Onboarding, Volume
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
+from tests.support.deployments.eviction import sweep, take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.node.hardware import FixedProbe, make_usage
 from workers.probes.gpu_nvidia import GpuProcess
@@ -36,16 +36,6 @@ CARDS = [
     Gpu(index=index, vendor="NVIDIA", model="RTX 4090", uuid=f"GPU-{index}", vram_bytes=24 * GIB)
     for index in (0, 1)
 ]
-
-
-def sweep(node):
-    for key in sync_eviction_notices(node, timezone.now()):
-        deployment_advance(key)
-
-
-def take_back(node, **options):
-    pause_lending(node.identity, timezone.now(), evicts=True, **options)
-    sweep(node)
 
 
 def confirm_stop(guest, name):

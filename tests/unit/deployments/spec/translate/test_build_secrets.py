@@ -9,7 +9,7 @@ from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.spec.ensemble.secrets import decode_build_secrets, inject_secrets, list_workload_secrets
 from deployments.spec.translate import translate_compose
 from deployments.storage.image.rules import derive_image_name
-from tests.unit.deployments.spec.translate.test_translate import FakeSources, get_allocation_spec
+from tests.support.deployments.compose_translation import FakeSources, get_allocation_spec
 
 TEXT = """
 services:

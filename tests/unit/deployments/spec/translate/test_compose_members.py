@@ -13,8 +13,8 @@ from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.path_patterns import SILENT, generalize_path
 from dmsweb.client.files.compose import translate_compose_files
 from dmsweb.client.files.uploads import Uploads
+from tests.support.deployments.compose_translation import SERVICE
 from tests.support.require import require
-from tests.unit.deployments.spec.translate.test_compose_table import SERVICE
 
 pytestmark = pytest.mark.slow
 

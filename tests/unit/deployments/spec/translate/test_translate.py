@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
-import posixpath
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -19,6 +17,7 @@ from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
 from dmsweb.client.files.compose import translate_compose_files
+from tests.support.deployments.compose_translation import FakePacks, FakeSources, get_allocation_spec
 from tests.support.examples import count_examples
 from tests.support.require import ROOT
 
@@ -44,11 +43,6 @@ def service(body: str, **options: Any) -> Translation:
         "services:\n  web:\n    image: nginx:1\n" + "".join(f"    {line}\n" for line in body.splitlines()),
         **options,
     )
-
-
-def get_allocation_spec(done: Translation, name: str = "web") -> Any:
-    assert done.ensemble is not None
-    return done.ensemble.allocations[name]
 
 
 def lost(done: Translation) -> dict[str, int]:
@@ -437,27 +431,6 @@ secrets: {key: {file: key}}
     assert [volume.mount_destination for volume in get_allocation_spec(done, "web").volumes] == ["/data"]
 
 
-class FakePacks:
-    """Beside the compose file lie a program, a binary file, and two folders."""
-
-    kinds: ClassVar = {"./run": "file", "./bin": "file", "./site": "folder", "./config": "folder"}
-
-    def detect_kind(self, name: str) -> str:
-        return str(self.kinds.get(name, ""))
-
-    def read_mode(self, name: str) -> int:
-        return 0o755 if name == "./run" else 0o644
-
-    def read_mtime(self, name: str) -> str:
-        return ""
-
-    def resolve_path(self, name: str) -> str:
-        return posixpath.normpath(f"/project/{name}")
-
-    def pack_path(self, name: str) -> str:
-        return hashlib.sha256(name.encode()).hexdigest()
-
-
 def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
     done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=FakePacks())
@@ -479,15 +452,6 @@ def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
         done.ensemble is not None
         and "bundles" in RequestedEnsemble.from_ensemble(done.ensemble).later_features
     )
-
-
-class FakeSources(FakePacks):
-    """A folder with a Dockerfile, and another one beside it."""
-
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
-        return self.pack_path(name)
-
-    kinds: ClassVar = {"./app": "folder", "./app/Dockerfile": "file", "./app/../Other": "file"}
 
 
 def test_build_context_becomes_an_uploaded_bundle() -> None:

@@ -13,7 +13,7 @@ from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
 from tests.support.deployments import factories
-from tests.unit.deployments.operations.change.conftest import make_service, scene
+from tests.support.deployments.scene import make_service, scene
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.browse import flush
 from workers.storage.dataset import originals

@@ -50,10 +50,10 @@ from node.volume.services import (
 from node.workers.services import mark_node_offline
 from tests.support.deployments import factories, fake_provider
 from tests.support.deployments.fake_provider import FakeProvider
+from tests.support.deployments.lost_nodes import backdate_loss
+from tests.support.deployments.node_removal import remove_node
 from tests.support.deployments.updates import change_ensemble, run_until_settled
 from tests.support.node.messaging import LocalSite
-from tests.unit.deployments.lifecycle.nodes.test_giving_up import remove_node
-from tests.unit.deployments.storage.volume.test_volume_places import backdate_loss
 from workers.storage.volume.folders import get_volume_folder, scan_volume_folders, set_volume_folder_aside
 
 pytestmark = pytest.mark.slow

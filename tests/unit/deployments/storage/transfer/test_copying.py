@@ -2,116 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import timedelta
-from pathlib import Path
-from typing import Any
 
 import pytest
-from django.conf import settings
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity, ensure_user_identity, grant_capabilities
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
-from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Transfer
+from deployments.models import Transfer
 from deployments.placement.quota.services import set_quota
 from deployments.rules.states import TransferState
-from deployments.storage.transfer import progress
 from deployments.storage.transfer.incoming import prune_incoming_copies
 from deployments.storage.transfer.services import delete_transfer_source, start_transfer
 from deployments.storage.volume.remote import messages
 from dmsweb.accounts.services import create_user
-from node.actors.invocation import invoke
 from node.models import Node, Peer, Volume
-from node.outside import OUTSIDE
-from node.volume.services import record_volume_mount, record_volume_size, sum_settled_volume_bytes
+from node.volume.services import sum_settled_volume_bytes
 from tests.support.deployments import factories
+from tests.support.deployments.volume_copies import VolumeSite, get_refusal, place
 from tests.support.trees import MIB, describe_folder, fill_folder
-from workers.storage.files.removal import remove_folder
 from workers.storage.transfer.services import (
     delete_ended_transfer_caches,
     drive_transfer,
     ensure_transfer_cache_folder,
 )
-from workers.storage.volume.folders import get_owner_folder, get_seed_path, prepare_named_volume
+from workers.storage.volume.folders import get_seed_path
 from workers.storage.volume.services import VolumeMeter, describe_volume_copy_wait, purge_deleted_volume
 from workers.streams.terminals import AllocationTerminals
+
+__all__ = ["place"]
 
 pytestmark = pytest.mark.slow
 
 KEY = "0" * 32
-
-
-@dataclass
-class VolumeSite:
-    node: Node
-    alice: Identity
-    bob: Identity
-
-    def ask(self, verb: str, who: Identity | None = None, **payload: Any) -> dict[str, Any]:
-        path, source = (verb, "peer") if verb.startswith("/") else (f"/dms/node/volume/{verb}", "rest")
-        return invoke(
-            identity=who or self.alice, path=path, payload=payload, source=source, node=self.node
-        ).wire()
-
-    def folder(self, name: str) -> Path:
-        return get_owner_folder(settings.DMS_HOME.root, self.alice.did) / name
-
-    def volume(self, name: str, text: str = "notes") -> Volume:
-        folder = prepare_named_volume(settings.DMS_HOME.root, self.alice.did, name)
-        (folder / "notes").write_text(text)
-        row = record_volume_mount(
-            self.node, owner=self.alice, folder=folder.parent.name, name=name, now=timezone.now()
-        )
-        return record_volume_size(row.pk, MIB, timezone.now()) or row
-
-    def mounting(self, name: str) -> Allocation:
-        service = factories.make_allocation(
-            "service", volumes=[{"type": "local", "src": name, "mount_destination": "/d"}]
-        )
-        deployment = factories.submit_ensemble(
-            self.node, self.alice, factories.make_ensemble({"db": service}), name=f"uses-{name}"
-        )
-        deployment_advance(deployment.pk)
-        return deployment.allocations.get()
-
-    def worked(self, key: int) -> Transfer:
-        """Do what the workers do, until they would wait."""
-        for _ in range(2):
-            progress.collect_due_transfers(timezone.now())
-            drive_transfer(key)
-        VolumeMeter().sweep(self.node)
-        for row in Volume.objects.filter(delete_wanted=True):
-            purge_deleted_volume(row)
-        return Transfer.objects.get(pk=key)
-
-    def names(self) -> list[str]:
-        names = sorted(one.name for one in self.folder("").iterdir() if one.name != ".files")
-        assert names == list(Volume.objects.exclude(name=".files").values_list("name", flat=True))
-        return names
-
-
-@pytest.fixture
-def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[VolumeSite]:
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-    remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
-    node = factories.make_node()
-    yield VolumeSite(node, *(ensure_user_identity(create_user(name)) for name in ("alice", "bob")))
-    remove_folder(volumes)
-
-
-def get_refusal(code: str, place: VolumeSite, verb: str, who: Identity | None = None, **payload: Any) -> str:
-    with pytest.raises(Refusal) as raised:
-        place.ask(verb, who, **payload)
-    assert raised.value.code == code, raised.value.detail_with_hint
-    return raised.value.detail_with_hint
 
 
 def test_copy_under_another_name_is_identical_and_keeps_the_seed_record(place: VolumeSite) -> None:

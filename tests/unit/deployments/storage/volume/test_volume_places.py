@@ -10,7 +10,6 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
@@ -26,6 +25,7 @@ from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.services import record_volume_mount, sync_volume_rows
 from tests.support.deployments import factories
+from tests.support.deployments.lost_nodes import backdate_loss
 from tests.support.runner import start_allocation
 from workers.storage.volume.folders import prepare_named_volume
 from workers.storage.volume.services import describe_missing_volume_wait
@@ -85,11 +85,6 @@ def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node,
     assert told[three[1].name] == f"its volumes are on the node {three[2].name}"
     request_deployment_stop(refused, "given up")
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
-
-
-def backdate_loss(node: Node) -> None:
-    late = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s + 1)
-    Node.objects.filter(pk=node.pk).update(last_seen_at=late, lost_at=late)
 
 
 def drain(node: Node) -> None:

@@ -1,0 +1,15 @@
+"""Run a script with the source of an earlier release."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+from tests.support.site import UP_TIMEOUT_S
+
+
+def run_release(site, source, *arguments, module="dmsweb.cli"):
+    environment = os.environ | site.environment | {"DMS_HOME": str(site.home), "PYTHONPATH": str(source)}
+    command = [sys.executable, "-P", "-m", module, *arguments]
+    return subprocess.check_output(command, cwd=source, env=environment, text=True, timeout=UP_TIMEOUT_S)

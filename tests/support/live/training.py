@@ -1,0 +1,106 @@
+"""Run the README's training example on a lender's simulated GPU."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.apps.image import make_compile_line
+from tests.support.apps.installed import TORCH, PyPI
+from tests.support.apps.science import PYTORCH, UNUSED_OF_TORCH
+from tests.support.engine import connect_to_engine
+from tests.support.gpus.machines import RTX_3070_WITH_SCREEN, Machine
+from tests.support.gpus.simulation import Simulation
+from tests.support.homes import Attempt, Computer, Homes
+from tests.support.programs import PATIENCE_S
+from tests.support.require import ROOT
+from tests.support.services import wait_for
+
+EXAMPLE = ROOT / "examples/training"
+# The image slows every training down, so that the unchanged example lasts as long as the test needs it.
+SLOW_STEPS = """
+import os, time
+from torch.optim.optimizer import register_optimizer_step_post_hook
+register_optimizer_step_post_hook(lambda *_: os.path.exists("/tmp/finish") or time.sleep(0.03))
+"""
+PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
+IMAGE = replace(
+    PYTORCH,
+    contents=(PACKAGES,),
+    files={"/opt/packages/sitecustomize.py": SLOW_STEPS},
+    layout=f"{make_compile_line('lightning', 'torch._dynamo')}\n{PYTORCH.layout}",
+)
+
+
+def read_readme_command() -> list[str]:
+    return shlex.split(re.search(r"\./dms (run .* train\.py)$", (ROOT / "README.md").read_text(), re.M)[1])
+
+
+def copy_image(lender: Computer) -> None:
+    """Give the lender the image under the README's name. The machine's own engine keeps it between runs."""
+    with closing(connect_to_engine()) as engine:
+        engine.api.timeout = lender.engine.api.timeout = PATIENCE_S
+        (image,) = lender.engine.images.load(engine.images.get(IMAGE.build()).save())
+    image.tag(PYTORCH.official)
+
+
+def list_card_statuses(lender: Computer) -> list[str]:
+    return [card["Status"] for card in lender.site.ask("/dms/node/hardware/usage").get("GPUs", [])]
+
+
+def install_card(lender: Computer, folder: Path) -> Simulation:
+    """Start the lender's site again with a card, and offer it as a gamer would."""
+    simulation = Simulation(folder, Machine((RTX_3070_WITH_SCREEN,)))
+    simulation.write_library_cache()
+    lender.environment = simulation.environment
+    lender.site.cli("site", "down")
+    lender.boot()
+    wait_for(lambda: list_card_statuses(lender) == ["free"], what="the card")
+    lender.site.cli("machines", "onboard", "--gpus", "all", "--interruptible")
+    return simulation
+
+
+@pytest.fixture
+def undisturbed_run(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """The example with the image's PyTorch, outside of any site. It writes the folder `out` in `tmp_path`."""
+    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": ""}
+    command = [sys.executable, "-B", EXAMPLE / "train.py"]
+    with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.DEVNULL) as process:
+        yield process
+        process.kill()
+
+
+@dataclass
+class Training:
+    """The example's job, and its current attempt."""
+
+    homes: Homes
+    id: str
+    attempt: Attempt
+
+    def wait_for_checkpoint(self) -> int:
+        """Return the step of the attempt's last checkpoint, once it has saved one."""
+        self.homes.wait_until_running(self.id)
+        return find_saved_step(self.attempt.wait_for_output("accuracy"))
+
+    @contextmanager
+    def expect_resume(self, *, copied_step: int | None = None) -> Iterator[Computer]:
+        """Yield the lender. After the block, a new attempt must continue from the last step or `copied_step`."""
+        self.wait_for_checkpoint()
+        stream = self.attempt.follow_output()
+        yield self.attempt.lender
+        self.attempt = self.homes.wait_for_attempt(self.id, after=self.attempt)
+        first_step = int(re.search(r"starting at step (\d+)", self.attempt.wait_for_output("starting"))[1])
+        assert first_step >= (copied_step or find_saved_step(b"".join(stream).decode()))
+
+
+def find_saved_step(output: str) -> int:
+    return int(re.findall(r"^(?:interrupted at )?step (\d+)", output, re.M)[-1])

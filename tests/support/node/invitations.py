@@ -1,0 +1,78 @@
+"""Create and accept invitations between two sites."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import pytest
+
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.token.rules.tokens import Token, TokenList
+from node.actors import invocation
+from node.actors.rules.handle import Handle
+from node.peers.rules import invitations
+from node.peers.rules.invitations import InvitationLink
+from node.peers.services import invitations as joining
+from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
+from tests.support.node.messaging import Sender, create_local_site, parse_reply
+
+NS = 1_000_000_000
+INVITE, JOIN, END = "/dms/node/peers/invite", "/dms/node/peers/join", "/dms/node/peers/end"
+DAY = 86_400 * NS
+
+
+@pytest.fixture
+def here(monkeypatch):
+    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
+    with create_local_site() as made:
+        yield made
+
+
+@pytest.fixture
+def there(here):
+    with make_reachable(FakeSite()) as other:
+        yield other
+
+
+def invoke(identity, path, **payload):
+    return invocation.invoke(identity=identity, path=path, payload=payload, source="rest").wire()
+
+
+def create_invitation(here, **payload) -> InvitationLink:
+    return InvitationLink.parse(invoke(here.root, INVITE, **payload)["Link"])
+
+
+def accept_invitation(
+    here, link: InvitationLink, guest: FakeSite, *, token: Token | None = None, **changes
+) -> dict[str, Any]:
+    """Use a link at the door, as the guest's site does."""
+    record = changes.pop("record", None) or guest.record()
+    token = token or guest.token(here.node.identity.did, *link.asks)
+    payload = {
+        "Record": record.document(),
+        "Token": TokenList((token,)).document(),
+        "Proof": guest.key.sign(invitations.build_join_signing_bytes(link.holder, record.signature)).hex(),
+    } | changes
+    message = Sender(link.key).message(
+        here.handle, joining.ACCEPT, payload, sender=Handle.from_key(link.key.public)
+    )
+    return parse_reply(invocation.receive(message.to_json()))
+
+
+def get_problem_code(document: dict[str, Any]) -> str:
+    return str(document.get("type", "")).rpartition(":")[2]
+
+
+def make_link(host: FakeSite, **changes) -> InvitationLink:
+    found: dict[str, Any] = {
+        "did": host.did,
+        "name": host.name,
+        "addresses": (ADDRESS,),
+        "key": PrivateKey.generate(),
+        "expires_ns": time.time_ns() + DAY,
+        "until_ns": time.time_ns() + 30 * DAY,
+        "offers": invitations.BASE_CAPABILITIES,
+        "asks": invitations.BASE_CAPABILITIES,
+    } | changes
+    return InvitationLink(**found).sign(host.key)

@@ -1,0 +1,49 @@
+"""A person's command line, whose requests go to the site in this process."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.main import run
+from node.actors.invocation import invoke
+from tests.support.deployments import factories
+
+
+class Terminal:
+    """The command line of one person. Its requests go to the site in this process."""
+
+    def __init__(self, people: Any, capsys: pytest.CaptureFixture[str]) -> None:
+        self.people, self.capsys, self.person = people, capsys, "alice"
+
+    def __call__(self, line: str, code: int = 0) -> str:
+        ended, said = run(line.split()), self.capsys.readouterr()
+        assert ended == code, said
+        return said.out + said.err
+
+    def call(self, path: str, payload: dict[str, Any] | None = None) -> Any:
+        identity = self.people.identity(self.person)
+        return invoke(identity=identity, path=path, payload=payload or {}, source="rest").wire()
+
+    def get(self, path: str, **params: Any) -> Any:
+        answer = self.people.client(self.person).get(f"/api/v1{path}", params)
+        if answer.status_code != 200:
+            raise Refusal("refused", answer.text, status=answer.status_code)
+        return answer.json()
+
+
+@pytest.fixture
+def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any, tmp_path: Path) -> Terminal:
+    terminal = Terminal(people, capsys)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DMS_HOME", str(tmp_path))
+    monkeypatch.setattr(Session, "call", terminal.call)
+    monkeypatch.setattr(Session, "get", terminal.get)
+    tree = factories.make_ensemble({"one": factories.make_allocation("service")}, metadata={"name": "mine"})
+    Path("ensemble.json").write_text(json.dumps(tree))
+    return terminal

@@ -1,0 +1,25 @@
+"""Tests share code through tests/support, and never import it from each other."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support.require import ROOT
+
+IMPORT_STATEMENT = re.compile(
+    r"^ *(?:from (?:tests\b|\.)\S* import (?:\([^)]*|.*)|import tests\b.*)", re.MULTILINE
+)
+TEST_MODULE_OR_CONFTEST = re.compile(r"\b(?:test_\w+|conftest)\b")
+# This module shares no helper: it runs all tests of the other one again, on a site with several processes.
+ALLOWED_IMPORTS = {("tests/e2e/test_kills_of_many.py", "test_kills")}
+
+
+def test_no_file_imports_from_a_test_module_or_a_conftest():
+    imports = {
+        (str(path.relative_to(ROOT)), module)
+        for folder in ("tests", "bench", "devtools")
+        for path in (ROOT / folder).rglob("*.py")
+        for statement in IMPORT_STATEMENT.findall(path.read_text(encoding="utf-8"))
+        for module in TEST_MODULE_OR_CONFTEST.findall(statement)
+    }
+    assert imports == ALLOWED_IMPORTS
