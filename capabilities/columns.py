@@ -1,9 +1,4 @@
-"""A migration operation that moves the long columns of a table to its end.
-
-SQLite stores a long row in a chain of pages and follows the chain up to the column that it reads. If long documents
-come last, reading a row's state or name takes one page, and a scan of ten thousand rows takes a tenth of the time.
-PostgreSQL stores long values outside the row and does not need this.
-"""
+"""Migration operations that Django lacks."""
 
 from __future__ import annotations
 
@@ -11,10 +6,16 @@ from copy import copy
 from typing import Any
 
 from django.db.migrations.operations.base import Operation
+from django.db.models import Field
 
 
 class ColumnsLast(Operation):
-    """Move `columns` of a model behind its others. The migration state has the new order, so later changes keep it."""
+    """Move `columns` of a model behind its others. The migration state has the new order, so later changes keep it.
+
+    SQLite stores a long row in a chain of pages and follows the chain up to the column that it reads. If long documents
+    come last, reading a row's state or name takes one page, and a scan of ten thousand rows takes a tenth of the time.
+    PostgreSQL stores long values outside the row and does not need this.
+    """
 
     reversible = True
     reduces_to_sql = False
@@ -46,3 +47,30 @@ class ColumnsLast(Operation):
 
     def describe(self) -> str:
         return f"Put {', '.join(self.columns)} of {self.model_name} last"
+
+
+class AlterDescriptions(Operation):
+    """Replace many fields by ones that differ only in label, help text or choices. This runs no SQL.
+
+    `AlterField` rebuilds the model classes after each field, which takes minutes for a thousand fields.
+    """
+
+    reversible = True
+
+    def __init__(self, fields_by_model: dict[str, dict[str, Field[Any, Any]]]) -> None:
+        self.fields_by_model = fields_by_model
+
+    def state_forwards(self, app_label: str, state: Any) -> None:
+        """Replace the fields, and rebuild the model classes once."""
+        for model_name, fields in self.fields_by_model.items():
+            state.models[app_label, model_name].fields.update(fields)
+        state.reload_models([(app_label, model_name) for model_name in self.fields_by_model], delay=False)
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        """Leave the tables as they are."""
+
+    def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        """Leave the tables as they are."""
+
+    def describe(self) -> str:
+        return f"Alter the descriptions of the fields of {', '.join(self.fields_by_model)}"

@@ -7,6 +7,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
+from capabilities.choice_field import OpenChoiceField
 from capabilities.people.models import (
     JoinRequest,
     Membership,
@@ -16,6 +17,7 @@ from capabilities.people.models import (
     Team,
     TeamMembership,
 )
+from capabilities.token.rules.token_format import ACTIONS
 
 __all__ = [
     "Anchor",
@@ -44,16 +46,37 @@ class Identity(models.Model):
         USER = "user"
         PEER = "peer"
 
-    did = models.CharField(max_length=160, unique=True, help_text="did:key of the public key.")
-    kind = models.CharField(max_length=8, choices=Kind.choices)
+    did = models.CharField(
+        "DID",
+        max_length=160,
+        unique=True,
+        help_text="The decentralized identifier (did:key) that is derived from the identity's public key.",
+    )
+    kind = models.CharField(
+        max_length=8,
+        choices=Kind.choices,
+        help_text="Whether the identity belongs to a node, to a person or to another site.",
+    )
     name = models.CharField(max_length=150, help_text="The name that people see in place of the DID.")
     user = models.OneToOneField(
-        settings.AUTH_USER_MODEL, null=True, blank=True, on_delete=models.PROTECT, related_name="identity"
+        settings.AUTH_USER_MODEL,
+        null=True,
+        blank=True,
+        on_delete=models.PROTECT,
+        related_name="identity",
+        verbose_name="account",
+        help_text="The account that logs in as this identity. Empty for nodes and other sites.",
     )
     sealed_key = models.BinaryField(
-        null=True, blank=True, editable=False, help_text="Private key, encrypted under the site's key."
+        "encrypted private key",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The private key, encrypted with the site's key. Empty if this site does not store the key.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When this site first stored the identity."
+    )
 
     class Meta:
         verbose_name_plural = "identities"
@@ -68,7 +91,7 @@ class Identity(models.Model):
 
 
 class Anchor(Recorded):
-    """One entry of a capability context: a root DID, a require, provide or revoke token, or a blocked DID."""
+    """A trust anchor of a capability context: a root DID, a require, provide or revoke token, or a blocked DID."""
 
     class Kind(models.TextChoices):
         """The list that the entry belongs to. `ended` removes all of a DID's rights on this site."""
@@ -82,12 +105,25 @@ class Anchor(Recorded):
     # Rows from a bulk_create that ignores conflicts have no primary key yet.
     recorded_key = "key"
 
-    context = models.CharField(max_length=64, default="dms", help_text="Name of the capability context.")
-    kind = models.CharField(max_length=8, choices=Kind.choices)
-    key = models.CharField(
-        max_length=255, help_text="DID of a root or of whom was ended; issuer#subject#nonce of a token."
+    context = models.CharField(
+        max_length=64,
+        default="dms",
+        help_text="The name of the capability context to which the anchor belongs. The site's own context is dms.",
     )
-    token = models.JSONField(null=True, blank=True, help_text="The token; empty for a DID.")
+    kind = models.CharField(
+        max_length=8,
+        choices=Kind.choices,
+        help_text=(
+            "root: a fully trusted DID. require: a token whose subject is trusted. provide: a token that is "
+            "shown to others. revoke: a revocation. ended: a DID that has lost all rights here."
+        ),
+    )
+    key = models.CharField(
+        max_length=255, help_text="The DID of a root or ended anchor; for a token, ISSUER#SUBJECT#NONCE."
+    )
+    token = models.JSONField(
+        null=True, blank=True, help_text="The signed UCAN token. Empty for an anchor that only names a DID."
+    )
     given_by = models.ForeignKey(
         Identity,
         null=True,
@@ -95,17 +131,28 @@ class Anchor(Recorded):
         editable=False,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="The person whose own right this rests on. It ends when their right ends.",
+        verbose_name="added by",
+        help_text=(
+            "The person who added the anchor. The anchor is removed when that person loses the rights "
+            "concerned."
+        ),
     )
-    expires_at = models.DateTimeField(null=True, blank=True)
+    expires_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When the anchor's token expires. Empty for an anchor without an expiry.",
+    )
     brought_by = models.CharField(
+        "sent by",
         max_length=160,
         blank=True,
         default="",
         editable=False,
-        help_text="The sender of a revocation whose issuer was not known here.",
+        help_text="For a revocation whose issuer this site did not know: the DID of the sender.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the anchor was added."
+    )
 
     class Meta:
         constraints = [
@@ -126,28 +173,60 @@ class Context(Recorded):
 
     recorded_key = "name"
 
-    name = models.CharField(max_length=64, unique=True)
-    did = models.CharField(max_length=160, help_text="Whose context it is.")
-    key_name = models.CharField(max_length=64, help_text="Its key in the keystore.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    name = models.CharField(
+        max_length=64, unique=True, help_text="The name by which commands refer to the capability context."
+    )
+    did = models.CharField(
+        "DID", max_length=160, help_text="The DID of the key to which the context belongs."
+    )
+    key_name = models.CharField(max_length=64, help_text="The name of the context's key in the keystore.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the context was created."
+    )
 
     def __str__(self) -> str:
         return self.name
 
 
 class Token(Recorded):
-    """A token issued on this site: by the site itself, by one of its users, or by the key of another context."""
+    """A UCAN token issued on this site: by the site, by one of its users, or by the key of another context."""
 
     not_recorded = ("nonce", "document", "former_holding", "warned_at")
 
-    owner = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="tokens")
-    issuer = models.CharField(max_length=160)
-    subject = models.CharField(max_length=160, db_index=True)
-    action = models.CharField(max_length=12)
-    capabilities = models.JSONField(default=list, help_text="Capability paths.")
-    topics = models.JSONField(default=list, blank=True)
-    nonce = models.CharField(max_length=32)
-    document = models.JSONField(help_text="The signed token as it goes over the wire.")
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="tokens",
+        verbose_name="holder",
+        help_text="The identity of the subject, who received the token.",
+    )
+    issuer = models.CharField(max_length=160, help_text="The DID of the key that signed the token.")
+    subject = models.CharField(
+        max_length=160,
+        db_index=True,
+        help_text="The DID of the person, node or site to whom the token gives rights.",
+    )
+    action = OpenChoiceField(
+        max_length=12,
+        choices=[(action, action) for action in sorted(ACTIONS)],
+        help_text="Whether the subject may invoke the capabilities, delegate them to others, or broadcast.",
+    )
+    capabilities = models.JSONField(
+        default=list,
+        help_text=(
+            "The capability paths that the token grants, such as /dms/node/deployment. A path includes all "
+            "paths below."
+        ),
+    )
+    topics = models.JSONField(
+        default=list, blank=True, help_text="The topics on which the subject may broadcast."
+    )
+    nonce = models.CharField(
+        max_length=32, help_text="A random value that distinguishes tokens with the same issuer and subject."
+    )
+    document = models.JSONField(
+        "signed token", help_text="The complete signed token, as sent to other sites."
+    )
     parent = models.ForeignKey(
         "self",
         null=True,
@@ -155,7 +234,8 @@ class Token(Recorded):
         editable=False,
         on_delete=models.SET_NULL,
         related_name="children",
-        help_text="The token issued here that it rests on.",
+        verbose_name="parent token",
+        help_text="The token from which this token was delegated, if this site issued that one, too.",
     )
     former_holding = models.ForeignKey(
         RoleHolding,
@@ -165,24 +245,42 @@ class Token(Recorded):
         on_delete=models.SET_NULL,
         related_name="former_tokens",
         db_column="former_of_id",
-        help_text="Whose role it was for until another token replaced it.",
+        verbose_name="former role assignment",
+        help_text="The role assignment that used this token until a newer token took over.",
     )
     context = models.CharField(
         max_length=64,
         blank=True,
         default="",
         editable=False,
-        help_text="Whose key granted it for use elsewhere; empty: it counts here, and its holder need not bring it.",
+        help_text=(
+            "The capability context whose key signed the token for use on other sites. Empty for a token "
+            "that is valid on this site without being presented."
+        ),
     )
     audience = models.CharField(
-        max_length=160, blank=True, default="", editable=False, help_text="Where alone it may be used."
+        max_length=160,
+        blank=True,
+        default="",
+        editable=False,
+        help_text="The DID of the only recipient that accepts the token. Empty: no such restriction.",
     )
-    expires_at = models.DateTimeField(db_index=True)
-    revoked_at = models.DateTimeField(null=True, blank=True)
+    expires_at = models.DateTimeField(db_index=True, help_text="When the token stops being valid.")
+    revoked_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When the token was revoked. Empty if the token has not been revoked.",
+    )
     warned_at = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="When it was told that it ends soon."
+        "expiry warning at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When the site warned that the token expires soon. Empty before the warning.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the token was issued."
+    )
 
     class Meta:
         verbose_name_plural = "UCAN tokens"
@@ -193,7 +291,7 @@ class Token(Recorded):
 
 
 class AuditEntry(models.Model):
-    """An invocation that changed something or was refused, with its invoker, source and outcome."""
+    """A call that changed something or was refused, with the caller, the source and the outcome."""
 
     class Outcome(models.TextChoices):
         """How the invocation ended."""
@@ -202,20 +300,46 @@ class AuditEntry(models.Model):
         REFUSED = "refused"
         FAILED = "failed"
 
-    at = models.DateTimeField(default=timezone.now, db_index=True, editable=False)
-    actor = models.CharField(max_length=160, db_index=True, help_text="DID of the invoker.")
-    path = models.CharField(max_length=255, db_index=True, help_text="Behavior.")
-    outcome = models.CharField(max_length=8, choices=Outcome.choices)
-    reason = models.TextField(blank=True)
-    source = models.CharField(max_length=16, help_text="web, rest, cli, admin or peer.")
-    remote_addr = models.CharField(max_length=64, blank=True)
-    request = models.JSONField(default=dict, blank=True, help_text="The request, secrets removed.")
-    token_chain = models.JSONField(default=list, blank=True, help_text="Keys of the tokens it rested on.")
+    at = models.DateTimeField(
+        "time", default=timezone.now, db_index=True, editable=False, help_text="When the call was made."
+    )
+    actor = models.CharField(
+        max_length=160, db_index=True, help_text="The DID of the person, node or site that made the call."
+    )
+    path = models.CharField(
+        "behavior",
+        max_length=255,
+        db_index=True,
+        help_text="The path of the behavior (operation) that was called, such as /dms/node/deployment/new.",
+    )
+    outcome = models.CharField(
+        max_length=8,
+        choices=Outcome.choices,
+        help_text="Whether the call succeeded, was refused, or failed with an error.",
+    )
+    reason = models.TextField(blank=True, help_text="Why the call was refused or failed.")
+    source = models.CharField(
+        max_length=16,
+        help_text="The interface through which the call came, such as web, rest, cli, admin or peer.",
+    )
+    remote_addr = models.CharField(
+        "remote address", max_length=64, blank=True, help_text="The network address of the caller, if known."
+    )
+    request = models.JSONField(
+        default=dict, blank=True, help_text="The parameters of the call, with secrets removed."
+    )
+    token_chain = models.JSONField(
+        default=list, blank=True, help_text="The keys of the UCAN tokens that authorized the call."
+    )
     changes = models.JSONField(
-        default=list, blank=True, help_text="Each row that it changed: before and after, secrets left out."
+        default=list,
+        blank=True,
+        help_text="The database rows that the call changed, with the values before and after. Secrets are left out.",
     )
     seal = models.PositiveIntegerField(
-        null=True, editable=False, help_text="Number of the seal that holds it; empty for a second."
+        null=True,
+        editable=False,
+        help_text="The number of the audit seal that signs this entry. Empty until the next seal is written.",
     )
 
     class Meta:
@@ -231,18 +355,35 @@ class AuditEntry(models.Model):
 
 
 class AuditSeal(models.Model):
-    """A signed batch of audit entries that names the previous seal (see `capabilities.audit.rules`)."""
+    """A signed batch of audit entries, chained to the previous seal (see `capabilities.audit.rules`)."""
 
-    number = models.PositiveIntegerField(primary_key=True)
-    previous = models.CharField(max_length=64, blank=True, help_text="Digest of the seal before it.")
-    digest = models.CharField(max_length=64)
-    signature = models.CharField(
-        max_length=160, help_text="The signature of the node over the digest, in hex."
+    number = models.PositiveIntegerField(
+        primary_key=True, help_text="The position of the seal in the chain of seals."
     )
-    leaves = models.BinaryField(help_text="Id and digest of each entry.")
-    entries = models.PositiveIntegerField(help_text="How many entries it holds.")
-    last_at = models.DateTimeField(help_text="The latest of its entries.")
-    sealed_at = models.DateTimeField(default=timezone.now, editable=False)
+    previous = models.CharField(
+        "previous digest",
+        max_length=64,
+        blank=True,
+        help_text="The digest of the previous seal. Empty for the first seal.",
+    )
+    digest = models.CharField(
+        max_length=64, help_text="The hash over this seal's entries and the previous seal."
+    )
+    signature = models.CharField(
+        max_length=160, help_text="The node's signature of the digest, in hexadecimal."
+    )
+    leaves = models.BinaryField(
+        "entry digests", help_text="The ID and the digest of each audit entry in the seal."
+    )
+    entries = models.PositiveIntegerField(
+        "number of entries", help_text="How many audit entries the seal covers."
+    )
+    last_at = models.DateTimeField(
+        "newest entry at", help_text="The time of the newest audit entry in the seal."
+    )
+    sealed_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the seal was signed."
+    )
 
     class Meta:
         ordering = ["-number"]

@@ -12,11 +12,22 @@ from capabilities.people.rules import ADMIN, RoleLapse
 class Role(Recorded):
     """A named set of capabilities. The code defines the built-in roles; people define the others."""
 
-    name = models.CharField(max_length=32, unique=True)
-    title = models.CharField(max_length=200, blank=True, help_text="The purpose of the role, in a sentence.")
-    capabilities = models.JSONField(default=list, help_text="Capability paths.")
-    built_in = models.BooleanField(default=False, help_text="Kept up to date by each release.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    name = models.CharField(
+        max_length=32, unique=True, help_text="The name by which people and commands refer to the role."
+    )
+    title = models.CharField(
+        "description", max_length=200, blank=True, help_text="The purpose of the role, in one sentence."
+    )
+    capabilities = models.JSONField(
+        default=list, help_text="The capability paths that the role grants, such as /dms/node/deployment."
+    )
+    built_in = models.BooleanField(
+        default=False,
+        help_text="Whether the role ships with dmsweb. Each release keeps such roles up to date.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the role was created."
+    )
 
     class Meta:
         ordering = ["name"]
@@ -26,14 +37,35 @@ class Role(Recorded):
 
 
 class RoleHolding(Recorded):
-    """The role of a person on this site, with the token that gives its capabilities. A root needs no token."""
+    """The role that a person has on this site, and the token that grants the role. An admin needs no token."""
 
-    identity = models.OneToOneField("capabilities.Identity", on_delete=models.CASCADE, related_name="holding")
-    role = models.ForeignKey(Role, on_delete=models.PROTECT, related_name="holdings")
-    token = models.OneToOneField(
-        "capabilities.Token", null=True, blank=True, on_delete=models.SET_NULL, related_name="holding"
+    identity = models.OneToOneField(
+        "capabilities.Identity",
+        on_delete=models.CASCADE,
+        related_name="holding",
+        verbose_name="person",
+        help_text="The person who has the role.",
     )
-    since = models.DateTimeField(default=timezone.now, editable=False)
+    role = models.ForeignKey(
+        Role,
+        on_delete=models.PROTECT,
+        related_name="holdings",
+        help_text="The role that the person has on this site.",
+    )
+    token = models.OneToOneField(
+        "capabilities.Token",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="holding",
+        help_text=(
+            "The UCAN token that grants the role's capabilities. Empty for admins, or once the token is "
+            "deleted."
+        ),
+    )
+    since = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the person got the role."
+    )
 
     def __str__(self) -> str:
         return f"{self.identity} is {self.role}"
@@ -49,11 +81,19 @@ class RoleHolding(Recorded):
 
 
 class Organisation(Recorded):
-    """People who work together. Its owners and admins manage its members and teams."""
+    """People who work together. The organisation's owners and admins manage its members and teams."""
 
-    name = models.CharField(max_length=64, unique=True)
-    open = models.BooleanField(default=False, help_text="Everybody on this site may ask to join.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    name = models.CharField(
+        max_length=64, unique=True, help_text="The name of the organisation, unique on this site."
+    )
+    open = models.BooleanField(
+        "open to requests",
+        default=False,
+        help_text="Whether everybody on this site may ask to join the organisation.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the organisation was created."
+    )
 
     class Meta:
         ordering = ["name"]
@@ -65,11 +105,22 @@ class Organisation(Recorded):
 class JoinRequest(Recorded):
     """A person's pending request to join an organisation."""
 
-    organisation = models.ForeignKey(Organisation, on_delete=models.CASCADE, related_name="join_requests")
-    identity = models.ForeignKey(
-        "capabilities.Identity", on_delete=models.CASCADE, related_name="join_requests"
+    organisation = models.ForeignKey(
+        Organisation,
+        on_delete=models.CASCADE,
+        related_name="join_requests",
+        help_text="The organisation that the person wants to join.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    identity = models.ForeignKey(
+        "capabilities.Identity",
+        on_delete=models.CASCADE,
+        related_name="join_requests",
+        verbose_name="person",
+        help_text="The person who asks to join.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the person asked to join."
+    )
 
     class Meta:
         constraints = [
@@ -90,12 +141,28 @@ class Membership(Recorded):
         ADMIN = "admin"
         MEMBER = "member"
 
-    organisation = models.ForeignKey(Organisation, on_delete=models.CASCADE, related_name="memberships")
-    identity = models.ForeignKey(
-        "capabilities.Identity", on_delete=models.CASCADE, related_name="memberships"
+    organisation = models.ForeignKey(
+        Organisation,
+        on_delete=models.CASCADE,
+        related_name="memberships",
+        help_text="The organisation to which the person belongs.",
     )
-    level = models.CharField(max_length=8, choices=Level.choices, default=Level.MEMBER)
-    since = models.DateTimeField(default=timezone.now, editable=False)
+    identity = models.ForeignKey(
+        "capabilities.Identity",
+        on_delete=models.CASCADE,
+        related_name="memberships",
+        verbose_name="person",
+        help_text="The person who is a member.",
+    )
+    level = models.CharField(
+        max_length=8,
+        choices=Level.choices,
+        default=Level.MEMBER,
+        help_text="The member's rank: an owner may change everything, and an admin the members and teams.",
+    )
+    since = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the person joined the organisation."
+    )
 
     class Meta:
         constraints = [
@@ -109,9 +176,16 @@ class Membership(Recorded):
 class Team(Recorded):
     """Some members of an organisation who share deployments."""
 
-    organisation = models.ForeignKey(Organisation, on_delete=models.CASCADE, related_name="teams")
-    name = models.CharField(max_length=64)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    organisation = models.ForeignKey(
+        Organisation,
+        on_delete=models.CASCADE,
+        related_name="teams",
+        help_text="The organisation to which the team belongs.",
+    )
+    name = models.CharField(max_length=64, help_text="The name of the team, unique within the organisation.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the team was created."
+    )
 
     class Meta:
         ordering = ["organisation__name", "name"]
@@ -124,12 +198,28 @@ class Team(Recorded):
 class TeamMembership(Recorded):
     """A member of a team. The role in the team says what this person may do with the team's deployments."""
 
-    team = models.ForeignKey(Team, on_delete=models.CASCADE, related_name="memberships")
-    identity = models.ForeignKey(
-        "capabilities.Identity", on_delete=models.CASCADE, related_name="team_memberships"
+    team = models.ForeignKey(
+        Team,
+        on_delete=models.CASCADE,
+        related_name="memberships",
+        help_text="The team to which the person belongs.",
     )
-    role = models.ForeignKey(Role, on_delete=models.PROTECT, related_name="team_memberships")
-    since = models.DateTimeField(default=timezone.now, editable=False)
+    identity = models.ForeignKey(
+        "capabilities.Identity",
+        on_delete=models.CASCADE,
+        related_name="team_memberships",
+        verbose_name="person",
+        help_text="The person who is a member of the team.",
+    )
+    role = models.ForeignKey(
+        Role,
+        on_delete=models.PROTECT,
+        related_name="team_memberships",
+        help_text="The role that limits what the member may do with the team's deployments.",
+    )
+    since = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the person joined the team."
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["team", "identity"], name="member_once_per_team")]

@@ -11,13 +11,16 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
+from capabilities.choice_field import OpenChoiceField
 from capabilities.models import Identity
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import load_reason
+from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
 from deployments.rules.failures import Cause, describe_cause
 from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
+from deployments.spec.ensemble.fields.allocations import AllocationType
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.workload.model import Workload
 from node.machine.rules.executors import ExecutorAbilities, get_abilities
@@ -99,52 +102,118 @@ class Allocation(Recorded):
     Status: TypeAlias = states.AllocationStatus
 
     id = models.CharField(
+        "ID",
         primary_key=True,
         max_length=255,
-        help_text="<deployment>_<node>.<allocation>; that of a later instance ends with ~<round>.",
+        help_text=(
+            "The ID in the form DEPLOYMENT_NODE.ALLOCATION. The ID of a later instance of the allocation "
+            "ends with ~ROUND."
+        ),
     )
     deployment = models.ForeignKey(
         "deployments.Deployment",
         on_delete=models.CASCADE,
         related_name="instances",
         related_query_name="allocations",
+        help_text="The deployment to which the allocation belongs.",
     )
     # Versions are only deleted together with their deployment.
-    version = models.ForeignKey("deployments.Version", on_delete=models.DO_NOTHING, related_name="+")
-    round = models.PositiveIntegerField(
-        default=0, help_text="The bidding round that placed it. With its name, that names it on every site."
+    version = models.ForeignKey(
+        "deployments.Version",
+        on_delete=models.DO_NOTHING,
+        related_name="+",
+        help_text="The version of the deployment from which this instance was created.",
     )
-    replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
-    current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
-    spare = models.BooleanField(default=False, help_text="It belongs to a standby that has not taken over.")
+    round = models.PositiveIntegerField(
+        "bidding round",
+        default=0,
+        help_text=(
+            "The bidding round that placed this instance. Name and round together identify the instance on "
+            "every site."
+        ),
+    )
+    replaces = models.ForeignKey(
+        "self",
+        null=True,
+        blank=True,
+        on_delete=models.DO_NOTHING,
+        related_name="+",
+        help_text="The earlier instance of the same allocation that this instance replaces.",
+    )
+    current = models.BooleanField(
+        default=True,
+        help_text=(
+            "Whether this is the instance to which the allocation's ID refers, rather than a replaced or a "
+            "future one."
+        ),
+    )
+    spare = models.BooleanField(
+        "standby",
+        default=False,
+        help_text="Whether this is a standby instance, which only starts if the primary instance is lost.",
+    )
     blocked_by = models.JSONField(
         db_column="in_way",
         default=list,
         blank=True,
-        help_text="The allocations whose outdated instances have to end before it starts, as its node has found.",
+        help_text="The names of the allocations whose outdated instances must stop before this instance starts.",
     )
     leave_reason = models.CharField(
-        db_column="must_leave", max_length=160, blank=True, help_text="Why it has to leave its machine soon."
+        "reason to leave",
+        db_column="must_leave",
+        max_length=160,
+        blank=True,
+        help_text="Why the instance must soon leave the node, such as a drain. Empty if the instance may stay.",
     )
     blocked_reason = models.CharField(
-        db_column="gap", max_length=120, blank=True, help_text="Why those have to end first."
+        db_column="gap",
+        max_length=120,
+        blank=True,
+        help_text='Why the instances in "blocked by" must stop before this instance starts.',
     )
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="allocations",
+        help_text="The person who owns the deployment, or the other site for which the allocation runs.",
+    )
     node = models.ForeignKey(
-        Node, on_delete=models.PROTECT, related_name="allocations", help_text="Provider."
+        Node,
+        on_delete=models.PROTECT,
+        related_name="allocations",
+        help_text="The node on which the instance is placed.",
     )
-    ensemble_node = models.CharField(max_length=255)
-    name = models.CharField(max_length=255)
-    type = models.CharField(max_length=8, help_text="task or service")
-    executor = models.CharField(max_length=16)
+    ensemble_node = models.CharField(
+        max_length=255,
+        help_text='The entry under "nodes" in the ensemble file to which the allocation belongs.',
+    )
+    name = models.CharField(max_length=255, help_text="The name of the allocation in the ensemble file.")
+    type = OpenChoiceField(
+        max_length=8,
+        choices=states.build_enum_choices(AllocationType),
+        help_text="Whether the allocation keeps running (service) or runs once and exits (task).",
+    )
+    executor = models.CharField(
+        max_length=16, help_text="The executor that runs the allocation, such as docker, process or vm."
+    )
     spec = models.JSONField(
-        help_text="The allocation as parsed: execution, resources, volumes, keys, scripts."
+        "specification",
+        help_text=(
+            "The allocation's part of the parsed ensemble file: execution, resources, volumes, keys and "
+            "scripts."
+        ),
     )
     granted = models.JSONField(
-        default=dict, blank=True, help_text="The resources that its node has committed to it."
+        "reserved resources",
+        default=dict,
+        blank=True,
+        help_text="The processor capacity, memory, disk and GPUs that the node has reserved for the instance.",
     )
     tariff = models.JSONField(
-        null=True, blank=True, editable=False, help_text="Its price, if it runs for or on another site."
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The agreed price of an instance that runs for another site or on another site.",
     )
     contract = models.ForeignKey(
         "deployments.Contract",
@@ -153,58 +222,121 @@ class Allocation(Recorded):
         editable=False,
         on_delete=models.PROTECT,
         related_name="instances",
+        help_text="The contract between two sites under which the instance is billed, if any.",
     )
     rights = models.CharField(
+        "container rights",
         max_length=7,
         blank=True,
         default="",
-        help_text="The rights of its container: default, allowed (default by an allowance) or tight; empty: tight.",
+        choices=[(rights.value, rights.value) for rights in ContainerRights if rights],
+        help_text=(
+            "The container's Linux capabilities: default (Docker's set), allowed (Docker's set while the "
+            "owner has an allowance), or tight (a reduced set). Empty means tight."
+        ),
     )
     image = models.TextField(
         blank=True,
-        help_text="The id of the image that it had last, then NAME@DIGEST of it or of the bases of its build.",
+        help_text=(
+            "The ID of the image that the instance last ran, followed by NAME@DIGEST of that image or of a "
+            "build's base images."
+        ),
     )
     image_check = models.JSONField(
-        null=True, blank=True, help_text="The health check that the image of its attempt brings."
+        "health check of the image",
+        null=True,
+        blank=True,
+        help_text="The health check that is defined in the container image of the current attempt.",
     )
     max_duration_s = models.FloatField(
+        "maximum duration",
         db_column="lasts_s",
         null=True,
         blank=True,
-        help_text="The longest time that it holds its resources; empty: not known.",
+        help_text=(
+            "The longest time for which the instance can hold the reserved resources, in seconds. Empty if "
+            "there is no known limit."
+        ),
     )
-    level = models.PositiveIntegerField(default=0, help_text="Depth in depends_on; lower levels start first.")
+    level = models.PositiveIntegerField(
+        "start level",
+        default=0,
+        help_text="The allocation's depth in the depends_on graph. Allocations of lower levels start first.",
+    )
     awaited_to_end = models.BooleanField(
-        default=False, help_text="Allocations that depend on it start when it has completed."
+        "dependents wait for completion",
+        default=False,
+        help_text="Whether allocations that depend on this one start only after this one has completed.",
     )
-    dns_name = models.CharField(max_length=255)
-    ports = models.JSONField(default=list, blank=True, help_text="[{public, private, protocol}]")
-    host = models.CharField(max_length=255, blank=True, help_text="Where another site has its public ports.")
-    priv_addr = models.CharField(max_length=64, blank=True)
+    dns_name = models.CharField(
+        "DNS name",
+        max_length=255,
+        help_text="The name under which the deployment's other allocations reach this allocation.",
+    )
+    ports = models.JSONField(
+        default=list,
+        blank=True,
+        help_text=(
+            "The published ports, each with the port on the node (public), the port in the container "
+            "(private) and the protocol."
+        ),
+    )
+    host = models.CharField(
+        max_length=255,
+        blank=True,
+        help_text=(
+            "For an instance on another site: the host name or IP address at which the published ports are "
+            "reachable."
+        ),
+    )
+    priv_addr = models.CharField(
+        "private address",
+        max_length=64,
+        blank=True,
+        help_text="The IP address of the instance's container in the deployment's network.",
+    )
     exposed = models.CharField(
+        "exposed ports",
         max_length=200,
         blank=True,
-        help_text="TCP ports inside that the image or the ensemble names, separated by spaces.",
+        help_text="The TCP ports in the container that the image or the ensemble file declares, separated by spaces.",
     )
     predecessor_ports = models.JSONField(
+        "ports of the predecessor",
         db_column="open_before",
         null=True,
         blank=True,
         editable=False,
-        help_text="Until an instance of an update is up: the ports that its predecessor had open, such as 80/tcp.",
+        help_text=(
+            "During an update: the ports that the replaced instance had open, such as 80/tcp. The new "
+            "instance is ready once these are open again."
+        ),
     )
     held_bytes = models.BigIntegerField(
+        "size of unsaved results",
         default=0,
-        help_text="The size of the ended execution, while it stays for results that were not stored.",
+        help_text="The size in bytes of an exited container that is kept because the results could not be stored.",
     )
     desired = models.CharField(
-        max_length=7, default=Desired.RUN.value, choices=[(choice.value, choice.value) for choice in Desired]
+        "desired state",
+        max_length=7,
+        default=Desired.RUN.value,
+        choices=[(choice.value, choice.value) for choice in Desired],
+        help_text=(
+            "Whether the instance should keep a reservation (hold), be prepared without starting (standby), "
+            "run, stop until started again (stop), or stop for good (retire)."
+        ),
     )
     desired_attempt = models.PositiveIntegerField(
-        default=0, help_text="Above `attempt`: it is to start again."
+        default=0,
+        help_text="The number of the attempt that should run. A number above the current attempt requests a restart.",
     )
     desired_reason = models.CharField(
-        db_column="desired_why", max_length=120, blank=True, help_text="Why it is to stop or to start again."
+        "reason for stop or restart",
+        db_column="desired_why",
+        max_length=120,
+        blank=True,
+        help_text="Why the instance was asked to stop or to restart.",
     )
     desired_reason_code = models.CharField(  # noqa: DJ001
         max_length=64,
@@ -224,96 +356,196 @@ class Allocation(Recorded):
         null=True,
         blank=True,
         editable=False,
-        help_text="Its last stop gave the machine back to its owners. It continues there afterwards.",
+        help_text=(
+            "Whether the instance was stopped because the machine's owner took the machine back. The "
+            "instance continues there later."
+        ),
     )
     interruption = models.CharField(  # noqa: DJ001
-        max_length=16, null=True, blank=True, editable=False, help_text="Why its attempt was interrupted."
+        max_length=16,
+        null=True,
+        blank=True,
+        editable=False,
+        choices=states.build_enum_choices(states.Interruption),
+        help_text=(
+            "Why the last attempt was interrupted: the instance was evicted, another replica of the group "
+            "was, or the owner's site was offline for too long."
+        ),
     )
     checkpoint = models.CharField(  # noqa: DJ001
         max_length=64,
         null=True,
         blank=True,
         editable=False,
-        help_text="Digest of the results that this instance starts with; after its end, of those for its successor.",
+        help_text=(
+            "The digest of the saved results with which this instance starts. After the instance has ended: "
+            "the digest of the results for the successor."
+        ),
     )
     checkpoint_due = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="Its results have yet to become its checkpoint."
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether the instance's results still have to be saved as a checkpoint for the successor.",
     )
     checkpoint_problem = models.TextField(  # noqa: DJ001
-        null=True, blank=True, editable=False, help_text="Why the due checkpoint could not be made."
+        null=True, blank=True, editable=False, help_text="Why the results could not be saved as a checkpoint."
     )
     resume = models.CharField(  # noqa: DJ001
+        "resume mode",
         max_length=16,
         null=True,
         blank=True,
         editable=False,
         choices=[(choice.value, choice.value) for choice in states.Resume],
-        help_text="How this job continues with its results. Empty if every attempt starts without them.",
+        help_text=(
+            "How a restarted job gets the earlier results back: from a checkpoint, also from the node's own "
+            "disk (on_node), or also with an automatic restart after an eviction (unattended). Empty: "
+            "every attempt starts without them."
+        ),
     )
     results_since = models.PositiveIntegerField(
+        "first resumable attempt",
         null=True,
         blank=True,
         editable=False,
-        help_text="The first attempt on this machine whose results a later attempt may continue with.",
+        help_text="The first attempt on this node with whose results a later attempt may continue.",
     )
     end_reported_at = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="When this site heard that it had ended elsewhere."
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="For an instance on another site: when this site learned that the instance had ended.",
     )
     leased = models.BooleanField(
-        default=False, help_text="Its site ends it without word of the orchestrator."
+        "stops without orchestrator",
+        default=False,
+        help_text=(
+            "Whether the site that runs the instance stops the instance after losing contact with the "
+            "owner's site, so that a replacement can start elsewhere."
+        ),
     )
-    generation = models.BigIntegerField(default=0, help_text="That of its part when its wish last changed.")
+    generation = models.BigIntegerField(
+        default=0,
+        help_text=(
+            "For an instance on another site: the part's generation (change counter) when the instance's "
+            "desired state last changed."
+        ),
+    )
     status = models.CharField(
-        max_length=10, choices=states.build_enum_choices(Status), default=Status.PENDING.value
+        max_length=10,
+        choices=states.build_enum_choices(Status),
+        default=Status.PENDING.value,
+        help_text="The state of the instance, as last reported by the node.",
     )
     prepared_at = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="Since then it has its image, files and secrets."
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When the image, the files and the secrets of the instance were ready on the node.",
     )
-    reason = models.CharField(max_length=40, blank=True, help_text="Named cause: exit_code, oom_killed, ...")
-    detail = models.TextField(blank=True, help_text="The sentence behind the reason.")
-    progress = models.CharField(max_length=120, blank=True, help_text="image 62 %")
-    exit_code = models.IntegerField(null=True, blank=True)
-    health = models.CharField(
-        max_length=9, blank=True, help_text="starting, healthy or unhealthy; empty without a check."
+    reason = models.CharField(
+        "reason code",
+        max_length=40,
+        blank=True,
+        help_text="A code for why the last attempt ended, such as exit_code or oom_killed.",
     )
-    health_detail = models.TextField(blank=True, help_text="The last answer: GET /health -> 503 after 12 ms")
-    health_failures = models.PositiveIntegerField(default=0, help_text="Bad answers in a row that count.")
-    health_checked_at = models.DateTimeField(null=True, blank=True, editable=False)
+    detail = models.TextField(
+        "reason in words", blank=True, help_text="A sentence that explains why the last attempt ended."
+    )
+    progress = models.CharField(
+        max_length=120, blank=True, help_text='The current step of a starting instance, such as "image 62 %".'
+    )
+    exit_code = models.IntegerField(
+        null=True,
+        blank=True,
+        help_text="The exit code of the workload's main process. Empty until the process has exited.",
+    )
+    health = OpenChoiceField(
+        max_length=9,
+        blank=True,
+        choices=states.build_enum_choices(states.HealthState),
+        help_text="The result of the health check: starting, healthy or unhealthy. Empty without a health check.",
+    )
+    health_detail = models.TextField(
+        "last health check",
+        blank=True,
+        help_text='The result of the last health check in words, such as "GET /health -> 503 after 12 ms".',
+    )
+    health_failures = models.PositiveIntegerField(
+        "failed health checks", default=0, help_text="How many health checks in a row have counted as failed."
+    )
+    health_checked_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When the health check last ran."
+    )
     warnings = models.TextField(
         db_column="notes",
         blank=True,
-        help_text="The settings that the node could not apply, such as a limit; one sentence a line.",
+        help_text="The settings that the node could not apply, such as a limit, with one sentence per line.",
     )
     timeline_lines = models.TextField(
         db_column="notices",
         blank=True,
-        help_text="The last lines that its node has written on the timeline, for its orchestrator.",
+        help_text=(
+            "The latest timeline messages about the instance, one per line, which are reported to the site "
+            "that owns the deployment."
+        ),
     )
-    attempt = models.PositiveIntegerField(default=0)
-    grace_s = models.FloatField(null=True, blank=True, help_text="Somebody has given it so long to stop.")
+    attempt = models.PositiveIntegerField(
+        default=0,
+        help_text="The number of the current attempt. Each start or restart of the allocation is one attempt.",
+    )
+    grace_s = models.FloatField(
+        "grace period",
+        null=True,
+        blank=True,
+        help_text=(
+            "How many seconds a stop request gave the workload to exit before being killed. Empty: the "
+            "configured time."
+        ),
+    )
     grace_attempt = models.PositiveIntegerField(
-        null=True, blank=True, help_text="The attempt that has that time."
+        "attempt of the grace period",
+        null=True,
+        blank=True,
+        help_text="The number of the attempt to which the requested grace period applies.",
     )
     up_at = models.DateTimeField(
+        "up since",
         null=True,
         blank=True,
         editable=False,
-        help_text="Up since then: healthy, or without a check has run for some moments; empty: not yet.",
+        help_text=(
+            "Since when the instance is ready: healthy, or without a health check, running for a short "
+            "while. Empty before that."
+        ),
     )
     early_ends = models.PositiveIntegerField(
+        "early exits",
         default=0,
         editable=False,
-        help_text="How often in a row it has ended before it was up, or soon after.",
+        help_text="How often in a row the workload has exited before becoming ready, or soon after.",
     )
     execution_id = models.CharField(
-        max_length=80, blank=True, help_text="The executor's name of the attempt; empty before the first."
+        "execution ID",
+        max_length=80,
+        blank=True,
+        help_text="The executor's name for the current attempt. Empty before the first attempt.",
     )
     restart_at = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="Its next attempt is not started before."
+        "next restart at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The earliest time at which the next attempt starts. Empty unless a restart is pending.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    started_at = models.DateTimeField(null=True, blank=True)
-    ended_at = models.DateTimeField(null=True, blank=True)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the instance was placed on the node."
+    )
+    started_at = models.DateTimeField(null=True, blank=True, help_text="When the current attempt started.")
+    ended_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the instance ended. Empty while the instance has not ended."
+    )
 
     class Meta:
         ordering = ["deployment_id", "level", "id"]
@@ -489,21 +721,60 @@ class Allocation(Recorded):
 class AllocationAttempt(models.Model):
     """One start of an allocation, from the request to its end. An allocation has at most one open attempt."""
 
-    allocation = models.ForeignKey(Allocation, on_delete=models.CASCADE, related_name="attempts")
-    number = models.PositiveIntegerField()
-    execution_id = models.CharField(max_length=80, unique=True, help_text="The executor's name of it.")
-    why = models.CharField(max_length=120, blank=True, help_text="Why it was started; empty for the first.")
-    scope = models.PositiveSmallIntegerField(
-        null=True, blank=True, help_text="Which group's restarts it counts to: 0 its own; empty: to nobody's."
+    allocation = models.ForeignKey(
+        Allocation,
+        on_delete=models.CASCADE,
+        related_name="attempts",
+        help_text="The allocation that was started.",
     )
-    asked_at = models.DateTimeField(default=timezone.now)
-    started_at = models.DateTimeField(null=True, blank=True)
-    ended_at = models.DateTimeField(null=True, blank=True)
-    cause = models.CharField(max_length=40, blank=True, help_text="Named cause of its end.")
-    detail = models.TextField(blank=True)
-    exit_code = models.IntegerField(null=True, blank=True)
+    number = models.PositiveIntegerField(
+        help_text="The position of this attempt among the starts of the allocation."
+    )
+    execution_id = models.CharField(
+        "execution ID", max_length=80, unique=True, help_text="The executor's name for this attempt."
+    )
+    why = models.CharField(
+        "reason for the start",
+        max_length=120,
+        blank=True,
+        help_text="Why the allocation was started again. Empty for the first attempt.",
+    )
+    scope = models.PositiveSmallIntegerField(
+        "restart scope",
+        null=True,
+        blank=True,
+        help_text=(
+            "Which restart limit the attempt counts against: 0 is the allocation's innermost group, and "
+            "higher numbers are enclosing groups. Empty: no limit."
+        ),
+    )
+    asked_at = models.DateTimeField(
+        "requested at", default=timezone.now, help_text="When the start was requested."
+    )
+    started_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the workload started. Empty if the workload has not started."
+    )
+    ended_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the attempt ended. Empty for the attempt in progress."
+    )
+    cause = models.CharField(
+        "reason code",
+        max_length=40,
+        blank=True,
+        help_text="A code for why the attempt ended, such as exit_code or oom_killed.",
+    )
+    detail = models.TextField(
+        "reason in words", blank=True, help_text="A sentence that explains why the attempt ended."
+    )
+    exit_code = models.IntegerField(
+        null=True,
+        blank=True,
+        help_text="The exit code of the workload's main process, if the process has exited.",
+    )
     stored = models.BooleanField(
-        default=False, db_default=False, help_text="The site's storage has got its log and its results."
+        default=False,
+        db_default=False,
+        help_text="Whether the attempt's log and results have been copied to the site's storage.",
     )
 
     class Meta:
@@ -527,24 +798,61 @@ class AllocationSample(models.Model):
     """
 
     allocation = models.ForeignKey(
-        Allocation, on_delete=models.CASCADE, related_name="samples", db_index=False
+        Allocation,
+        on_delete=models.CASCADE,
+        related_name="samples",
+        db_index=False,
+        help_text="The allocation that was measured.",
     )
-    at = models.DateTimeField(default=timezone.now)
-    attempt = models.PositiveIntegerField(default=0)
+    at = models.DateTimeField("time", default=timezone.now, help_text="When the sample was taken.")
+    attempt = models.PositiveIntegerField(
+        default=0, help_text="The number of the attempt during which the sample was taken."
+    )
     kept = models.BooleanField(
-        default=False, help_text="Stays when the samples beside it are dropped: one in some minutes."
+        "kept for history",
+        default=False,
+        help_text="Whether the sample is kept when older samples are thinned out to one every few minutes.",
     )
-    cpu_ns = models.BigIntegerField(null=True, help_text="CPU time used so far.")
-    cpu_percent = models.FloatField(null=True, help_text="The percent of one core, since the sample before.")
-    ram_used_bytes = models.BigIntegerField(default=0)
-    ram_limit_bytes = models.BigIntegerField(null=True)
-    rx_bytes = models.BigIntegerField(null=True, help_text="Received so far.")
-    tx_bytes = models.BigIntegerField(null=True, help_text="Sent so far.")
-    read_bytes = models.BigIntegerField(null=True, help_text="Read from disks so far.")
-    written_bytes = models.BigIntegerField(null=True, help_text="Written to disks so far.")
-    disk_used_bytes = models.BigIntegerField(null=True, help_text="On its own disk and its volumes.")
-    pids = models.PositiveIntegerField(default=0)
-    gpus = models.JSONField(default=list, blank=True, help_text="Each GPU it holds, with its use.")
+    cpu_ns = models.BigIntegerField(
+        "CPU time", null=True, help_text="The processor time used since the attempt started, in nanoseconds."
+    )
+    cpu_percent = models.FloatField(
+        "CPU load",
+        null=True,
+        help_text="The processor use since the previous sample. 100 means one full core.",
+    )
+    ram_used_bytes = models.BigIntegerField(
+        "memory used", default=0, help_text="The memory that the allocation uses, in bytes."
+    )
+    ram_limit_bytes = models.BigIntegerField(
+        "memory limit", null=True, help_text="The allocation's memory limit, in bytes."
+    )
+    rx_bytes = models.BigIntegerField(
+        "received", null=True, help_text="The bytes received over the network since the attempt started."
+    )
+    tx_bytes = models.BigIntegerField(
+        "sent", null=True, help_text="The bytes sent over the network since the attempt started."
+    )
+    read_bytes = models.BigIntegerField(
+        "read from disk", null=True, help_text="The bytes read from disks since the attempt started."
+    )
+    written_bytes = models.BigIntegerField(
+        "written to disk", null=True, help_text="The bytes written to disks since the attempt started."
+    )
+    disk_used_bytes = models.BigIntegerField(
+        "disk used",
+        null=True,
+        help_text="The bytes that the allocation uses in the container and in volumes.",
+    )
+    pids = models.PositiveIntegerField(
+        "processes", default=0, help_text="The number of processes in the allocation."
+    )
+    gpus = models.JSONField(
+        "GPUs",
+        default=list,
+        blank=True,
+        help_text="The load and the memory use of each GPU that the allocation has reserved.",
+    )
 
     class Meta:
         indexes = [
@@ -562,23 +870,49 @@ class AllocationTombstone(models.Model):
     """The permanent record of a started allocation whose deployment is deleted. It is never changed or deleted."""
 
     # A replaced instance has its `to_instance_id` here.
-    allocation_id = models.CharField(primary_key=True, max_length=255)
-    deployment_id = models.CharField(max_length=64, db_index=True)
-    deployment_name = models.CharField(max_length=200)
-    name = models.CharField(max_length=511, help_text="node.allocation, as in the ensemble.")
-    owner_did = models.CharField(max_length=160, db_index=True)
-    node_name = models.CharField(max_length=64, help_text="The machine it ran on.")
-    executor = models.CharField(max_length=16)
-    image = models.TextField(blank=True)
-    status = models.CharField(max_length=10)
-    reason = models.CharField(max_length=40, blank=True)
-    exit_code = models.IntegerField(null=True)
-    attempts = models.PositiveIntegerField(default=0)
-    created_at = models.DateTimeField()
-    started_at = models.DateTimeField(null=True)
-    ended_at = models.DateTimeField(null=True)
-    deleted_at = models.DateTimeField(default=timezone.now)
-    deleted_by = models.CharField(max_length=160, blank=True, help_text="DID.")
+    allocation_id = models.CharField(
+        "allocation ID",
+        primary_key=True,
+        max_length=255,
+        help_text="The ID that the allocation had. For a replaced instance, the ID includes the bidding round.",
+    )
+    deployment_id = models.CharField(
+        "deployment ID", max_length=64, db_index=True, help_text="The ID of the deleted deployment."
+    )
+    deployment_name = models.CharField(max_length=200, help_text="The name of the deleted deployment.")
+    name = models.CharField(
+        max_length=511, help_text="The name of the allocation in the ensemble file, as NODE.ALLOCATION."
+    )
+    owner_did = models.CharField(
+        "owner's DID", max_length=160, db_index=True, help_text="The DID of the deployment's owner."
+    )
+    node_name = models.CharField(max_length=64, help_text="The name of the node on which the allocation ran.")
+    executor = models.CharField(
+        max_length=16, help_text="The executor that ran the allocation, such as docker."
+    )
+    image = models.TextField(blank=True, help_text="The image that the allocation ran.")
+    status = OpenChoiceField(
+        max_length=10,
+        choices=states.build_enum_choices(states.AllocationStatus),
+        help_text="The last status of the allocation.",
+    )
+    reason = models.CharField(
+        "reason code",
+        max_length=40,
+        blank=True,
+        help_text="A code for why the allocation ended, such as exit_code or oom_killed.",
+    )
+    exit_code = models.IntegerField(
+        null=True, help_text="The exit code of the allocation's last attempt, if known."
+    )
+    attempts = models.PositiveIntegerField(default=0, help_text="How often the allocation was started.")
+    created_at = models.DateTimeField(help_text="When the allocation was placed on the node.")
+    started_at = models.DateTimeField(null=True, help_text="When the allocation last started.")
+    ended_at = models.DateTimeField(null=True, help_text="When the allocation ended.")
+    deleted_at = models.DateTimeField(default=timezone.now, help_text="When the deployment was deleted.")
+    deleted_by = models.CharField(
+        max_length=160, blank=True, help_text="The DID of the person who deleted the deployment, if known."
+    )
 
     class Meta:
         ordering = ["-deleted_at", "allocation_id"]

@@ -8,12 +8,13 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.models.deployment import ARRAY_SERIES_PREFIX, Deployment
+from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState, build_enum_choices
 from node.models import Node
 
 
 class Array(Recorded):
-    """An ensemble of tasks that runs once for each of its indices.
+    """A job array: one ensemble that runs as a separate task for each index.
 
     running -> completed | failed | cancelled, when no task is left and all its deployments have ended.
     failed | cancelled -> running, when somebody runs the rest again. Every change locks this row first.
@@ -31,46 +32,137 @@ class Array(Recorded):
         "watched_at",
     )
 
-    id = models.CharField(primary_key=True, max_length=32)
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="arrays")
+    id = models.CharField("ID", primary_key=True, max_length=32, help_text="The random ID of the array.")
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="arrays",
+        help_text="The person who submitted the array.",
+    )
     team = models.ForeignKey(
-        "capabilities.Team", null=True, blank=True, on_delete=models.SET_NULL, related_name="arrays"
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="arrays",
+        help_text="The team with which the array and the array's tasks are shared.",
     )
-    orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="+")
-    name = models.CharField(max_length=200)
+    orchestrator = models.ForeignKey(
+        Node,
+        on_delete=models.PROTECT,
+        related_name="+",
+        help_text="The node of this site that submits and tracks the tasks.",
+    )
+    name = models.CharField(max_length=200, help_text="The name of the array that people see.")
     state = models.CharField(
-        max_length=9, choices=build_enum_choices(ArrayState), default=ArrayState.RUNNING.value
+        max_length=9,
+        choices=build_enum_choices(ArrayState),
+        default=ArrayState.RUNNING.value,
+        help_text="Whether the array is still running, or how the array ended.",
     )
-    reason = models.TextField(blank=True, help_text="Why no further task starts now, or why it was given up.")
-    stopping = models.BooleanField(default=False, help_text="Somebody has cancelled it.")
-    at_once = models.PositiveIntegerField(default=0, help_text="The most tasks that run at once; 0: any.")
-    retries = models.PositiveIntegerField(default=0, help_text="How often a failed task runs again.")
-    retry_pause_s = models.FloatField(default=0.0, help_text="Before the first retry; it doubles each time.")
-    deadline_s = models.FloatField(null=True, blank=True, help_text="Each task has to run within this time.")
-    machines = models.CharField(max_length=8, default="any", help_text="Whose machines its tasks may use.")
-    agreed = models.BooleanField(default=False, help_text="It may cost more than its owner's limit.")
-    total = models.PositiveIntegerField()
-    running = models.PositiveIntegerField(default=0)
-    done = models.PositiveIntegerField(default=0)
-    failed = models.PositiveIntegerField(default=0)
-    cancelled = models.PositiveIntegerField(default=0)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    started_at = models.DateTimeField(null=True, blank=True, help_text="When a task first got a machine.")
-    next_at = models.DateTimeField(null=True, blank=True, help_text="No task is submitted before then.")
-    held_at = models.DateTimeField(null=True, blank=True, help_text="Since then no task could start.")
-    watched_at = models.DateTimeField(null=True, blank=True, help_text="When its owner last watched it.")
-    ended_at = models.DateTimeField(null=True, blank=True)
+    reason = models.TextField(
+        blank=True, help_text="Why no further task can start now, or why the array was given up."
+    )
+    stopping = models.BooleanField(
+        "cancellation requested", default=False, help_text="Whether somebody has cancelled the array."
+    )
+    at_once = models.PositiveIntegerField(
+        "parallel tasks",
+        default=0,
+        help_text="The largest number of tasks that may run at the same time. 0: no limit.",
+    )
+    retries = models.PositiveIntegerField(default=0, help_text="How often a failed task is run again.")
+    retry_pause_s = models.FloatField(
+        "retry delay",
+        default=0.0,
+        help_text="The delay before the first retry of a task, in seconds. The delay doubles with each retry.",
+    )
+    deadline_s = models.FloatField(
+        "start deadline",
+        null=True,
+        blank=True,
+        help_text="The time in seconds within which each task must start running.",
+    )
+    machines = models.CharField(
+        "allowed machines",
+        max_length=8,
+        default="any",
+        choices=build_enum_choices(Machines),
+        help_text=(
+            "Whose machines the tasks may use: any site's (any), this site's and accepted sites' "
+            "(accepted), or only this site's (own)."
+        ),
+    )
+    agreed = models.BooleanField(
+        "price approved",
+        default=False,
+        help_text="Whether the owner has agreed to a price above their own price limit.",
+    )
+    total = models.PositiveIntegerField("total tasks", help_text="The number of tasks in the array.")
+    running = models.PositiveIntegerField(
+        "running tasks", default=0, help_text="The number of tasks that are running."
+    )
+    done = models.PositiveIntegerField(
+        "completed tasks", default=0, help_text="The number of tasks that have succeeded."
+    )
+    failed = models.PositiveIntegerField(
+        "failed tasks", default=0, help_text="The number of tasks that have failed and have no retries left."
+    )
+    cancelled = models.PositiveIntegerField(
+        "cancelled tasks", default=0, help_text="The number of tasks that were cancelled."
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the array was submitted."
+    )
+    started_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the first task was placed on a machine."
+    )
+    next_at = models.DateTimeField(
+        "next submission at",
+        null=True,
+        blank=True,
+        help_text="The earliest time at which the next task is submitted.",
+    )
+    held_at = models.DateTimeField(
+        "blocked since",
+        null=True,
+        blank=True,
+        help_text="Since when no task has been able to start. Empty while tasks can start.",
+    )
+    watched_at = models.DateTimeField(
+        "last watched at",
+        null=True,
+        blank=True,
+        help_text="When the owner last watched the array's progress.",
+    )
+    ended_at = models.DateTimeField(null=True, blank=True, help_text="When the array ended.")
     awaits = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+        "waits for other work",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether the array waits for another deployment or array to end before any task is submitted.",
     )
     grid = models.JSONField(
-        default=list, blank=True, help_text="The names of its variables, each with its values."
+        "parameters",
+        default=list,
+        blank=True,
+        help_text="The names of the variables that differ between tasks, each with the list of values.",
     )
     name_owners = models.JSONField(
-        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
+        "owners of referenced names",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text=(
+            "For each secret, dataset and disk image that the ensemble names: the owner to whom the name "
+            "was resolved."
+        ),
     )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
-    ensemble = models.JSONField(help_text="The parsed ensemble (V1) of every task, without its variables.")
+    ensemble = models.JSONField(
+        help_text="The parsed ensemble (format V1) that every task runs, without the task's variables."
+    )
 
     class Meta:
         ordering = ["-created_at"]
@@ -105,10 +197,21 @@ class ArrayTask(models.Model):
     waiting -> queued -> running -> done | failed | cancelled. A retry returns the task to waiting.
     """
 
-    array = models.ForeignKey(Array, on_delete=models.CASCADE, related_name="tasks", db_index=False)
-    index = models.PositiveIntegerField()
+    array = models.ForeignKey(
+        Array,
+        on_delete=models.CASCADE,
+        related_name="tasks",
+        db_index=False,
+        help_text="The array to which the task belongs.",
+    )
+    index = models.PositiveIntegerField(
+        help_text="The position of the task in the array, which selects the task's variables."
+    )
     state = models.CharField(
-        max_length=9, choices=build_enum_choices(TaskState), default=TaskState.WAITING.value
+        max_length=9,
+        choices=build_enum_choices(TaskState),
+        default=TaskState.WAITING.value,
+        help_text="Whether the task is waiting, queued or running, or how the task ended.",
     )
     deployment = models.OneToOneField(
         Deployment,
@@ -116,16 +219,28 @@ class ArrayTask(models.Model):
         blank=True,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="Its last try, which has its log and its results.",
+        help_text="The deployment of the task's latest try, which has the log and the results.",
     )
-    tries = models.PositiveIntegerField(default=0)
-    failures = models.PositiveIntegerField(default=0, help_text="Tries that count against the retries.")
-    losses = models.PositiveIntegerField(default=0, help_text="Tries whose machine was lost.")
-    next_at = models.DateTimeField(null=True, blank=True, help_text="The end of its pause before a retry.")
-    exit_code = models.IntegerField(null=True, blank=True)
-    ended_at = models.DateTimeField(null=True, blank=True)
-    reason = models.TextField(blank=True, help_text="Why its last try did not complete.")
-    line = models.TextField(blank=True, help_text="Its line of the file, if the array has lines.")
+    tries = models.PositiveIntegerField(default=0, help_text="How often the task has been submitted.")
+    failures = models.PositiveIntegerField(
+        default=0, help_text="The number of failed tries, which count against the array's retries."
+    )
+    losses = models.PositiveIntegerField(
+        default=0, help_text="The number of tries that ended because the machine was lost."
+    )
+    next_at = models.DateTimeField(
+        "next try at", null=True, blank=True, help_text="When the delay before the next retry ends."
+    )
+    exit_code = models.IntegerField(
+        null=True, blank=True, help_text="The exit code of the task's latest try."
+    )
+    ended_at = models.DateTimeField(null=True, blank=True, help_text="When the task ended.")
+    reason = models.TextField(blank=True, help_text="Why the task's latest try did not succeed.")
+    line = models.TextField(
+        "input line",
+        blank=True,
+        help_text="For an array made from the lines of a file: the line that this task processes.",
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["array", "index"], name="array_index_once")]

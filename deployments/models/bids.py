@@ -22,47 +22,88 @@ class BidRequest(models.Model):
         blank=True,
         on_delete=models.CASCADE,
         related_name="bid_requests",
-        help_text="For which it was sent; empty for what was received.",
+        help_text="The deployment for which bids are requested. Empty for a request from another site.",
     )
-    ensemble_id = models.CharField(max_length=64, blank=True, help_text="As the request names it.")
+    ensemble_id = models.CharField(
+        "ensemble ID",
+        max_length=64,
+        blank=True,
+        help_text="The ID of the deployment, as stated in the request.",
+    )
     site = models.CharField(
-        max_length=160, blank=True, help_text="DID of the site that asks; empty: this one."
+        max_length=160,
+        blank=True,
+        help_text="The DID of the site that sent the request. Empty for a request of this site.",
     )
-    round = models.BigIntegerField(default=1, help_text="The request's Nonce.")
+    round = models.BigIntegerField(
+        "bidding round",
+        default=1,
+        help_text="The number of the deployment's bidding round, sent as the request's Nonce.",
+    )
     standby = models.CharField(
-        max_length=255, blank=True, help_text="The ensemble node for which it seeks a standby."
+        max_length=255,
+        blank=True,
+        help_text="The ensemble node for which a standby machine is sought. Empty for an ordinary request.",
     )
-    request = models.JSONField(help_text="EnsembleBidRequest as it goes over the wire.")
+    request = models.JSONField(help_text="The EnsembleBidRequest message, as sent between sites.")
     outdated = models.JSONField(
+        "outdated instances",
         default=dict,
         blank=True,
-        help_text="DID of a site to the member `Outdated`, which only that site gets.",
+        help_text=(
+            "By a site's DID: the instances on that site that an update replaces. Only that site receives "
+            "the entry."
+        ),
     )
-    asked = models.JSONField(default=list, blank=True, help_text="DIDs of the sites that it was sent to.")
+    asked = models.JSONField(
+        "sites asked",
+        default=list,
+        blank=True,
+        help_text="The DIDs of the sites to which the request was sent.",
+    )
     unanswered = models.JSONField(
-        default=dict, blank=True, help_text="DID of a site to why it has not answered."
+        "sites without answer",
+        default=dict,
+        blank=True,
+        help_text="By a site's DID: why that site has not answered.",
     )
     own_only = models.TextField(
+        "reason for own machines only",
         blank=True,
         default="",
-        help_text="Why it may use only this site's machines, so that no site was asked.",
+        help_text="Why the deployment may use only this site's machines, so that no other site was asked.",
     )
     gossip = models.JSONField(
         default=dict,
         blank=True,
-        help_text="The last wave in which it was asked by gossip: Wave, Above, Rate; empty: it was not.",
+        help_text=(
+            "The parameters (Wave, Above, Rate) of the request's last broadcast by gossip. Empty if the "
+            "request was not broadcast."
+        ),
     )
     links = models.JSONField(
+        "measured links",
         default=list,
         blank=True,
-        help_text="Measured ways between bidders: source, target (ids of nodes), rtt_ms or error, by.",
+        help_text=(
+            "The connections measured between bidding nodes: source, target, the round-trip time (rtt_ms) "
+            "or an error, and who measured (by)."
+        ),
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the request was created or received."
+    )
     closes_at = models.DateTimeField(
-        null=True, blank=True, help_text="No longer than that answers are waited for."
+        null=True,
+        blank=True,
+        help_text="When the site stops waiting for bids. Empty until a worker starts to collect bids.",
     )
-    closed_at = models.DateTimeField(null=True, blank=True, help_text="Since then it takes no answers.")
-    decided = models.BooleanField(default=False, help_text="A placement was looked for among its bids.")
+    closed_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the site stopped accepting bids for this request."
+    )
+    decided = models.BooleanField(
+        default=False, help_text="Whether the site has already searched the bids for a placement."
+    )
 
     class Meta:
         indexes = [models.Index(fields=["site", "ensemble_id", "round"], name="bid_request_received")]
@@ -82,19 +123,51 @@ class Bid(models.Model):
         LOST = "lost"
         REFUSED = "refused"
 
-    request = models.ForeignKey(BidRequest, on_delete=models.CASCADE, related_name="bids")
-    node = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="bids")
-    ensemble_node = models.CharField(max_length=255)
-    verdict = models.CharField(max_length=8, choices=Verdict.choices)
-    bid = models.JSONField(
-        default=dict, blank=True, help_text="The bid, or the signed refusal, as it goes over the wire."
+    request = models.ForeignKey(
+        BidRequest,
+        on_delete=models.CASCADE,
+        related_name="bids",
+        help_text="The bid request to which the node responded.",
     )
-    reasons = models.JSONField(default=list, blank=True)
-    cost = models.FloatField(null=True, blank=True, help_text="The figure that the placement minimises.")
-    terms = models.JSONField(default=dict, blank=True, help_text="The parts that the cost is made of.")
-    why = models.JSONField(default=dict, blank=True, help_text="Why it won or lost.")
-    valid_until = models.DateTimeField(null=True, blank=True, help_text="So long the offer binds.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    node = models.ForeignKey(
+        Node, on_delete=models.PROTECT, related_name="bids", help_text="The node that bid or refused."
+    )
+    ensemble_node = models.CharField(
+        max_length=255, help_text='The entry under "nodes" in the ensemble file for which the node bid.'
+    )
+    verdict = models.CharField(
+        max_length=8,
+        choices=Verdict.choices,
+        help_text="Whether the bid is still open (offered), has won or lost, or the node refused to bid.",
+    )
+    bid = models.JSONField(
+        "signed bid",
+        default=dict,
+        blank=True,
+        help_text="The bid or the signed refusal, as sent between sites.",
+    )
+    reasons = models.JSONField(
+        "refusal reasons",
+        default=list,
+        blank=True,
+        help_text="The checks that failed, if the node refused to bid.",
+    )
+    cost = models.FloatField(
+        null=True, blank=True, help_text="The score of the bid. The placement prefers bids with lower scores."
+    )
+    terms = models.JSONField(
+        "cost components",
+        default=dict,
+        blank=True,
+        help_text="The components from which the cost was computed.",
+    )
+    why = models.JSONField("explanation", default=dict, blank=True, help_text="Why the bid won or lost.")
+    valid_until = models.DateTimeField(
+        null=True, blank=True, help_text="Until when the node is bound by the bid."
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the bid was stored."
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["request", "node", "ensemble_node"], name="bid_once")]

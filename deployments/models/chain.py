@@ -15,33 +15,76 @@ class Wait(models.Model):
     """
 
     deployment = models.ForeignKey(
-        "deployments.Deployment", null=True, blank=True, on_delete=models.CASCADE, related_name="waits"
+        "deployments.Deployment",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="waits",
+        help_text="The deployment that waits. Empty if an array waits.",
     )
     array = models.ForeignKey(
-        "deployments.Array", null=True, blank=True, on_delete=models.CASCADE, related_name="waits"
+        "deployments.Array",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="waits",
+        help_text="The array that waits. Empty if a deployment waits.",
     )
-    after = models.CharField(max_length=64, db_index=True, help_text="The id of a deployment or an array.")
-    name = models.CharField(max_length=200, help_text="The name of that one.")
+    after = models.CharField(
+        "predecessor ID",
+        max_length=64,
+        db_index=True,
+        help_text="The ID of the deployment or array that must end first.",
+    )
+    name = models.CharField(
+        "predecessor name",
+        max_length=200,
+        help_text="The name of the deployment or array that must end first.",
+    )
     after_owner = models.ForeignKey(
         "capabilities.Identity",
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="Whose later work of this name takes its place; empty if it was named by its id.",
+        verbose_name="predecessor's owner",
+        help_text=(
+            "The owner whose newer work of the same name replaces the predecessor. Empty if the predecessor "
+            "was given by ID."
+        ),
     )
     after_ended_at = models.DateTimeField(
-        null=True, blank=True, help_text="The end of the run that last met it."
+        "predecessor ended at",
+        null=True,
+        blank=True,
+        help_text="When the predecessor's run that last satisfied this dependency ended.",
     )
-    any_end = models.BooleanField(default=False, help_text="That one need not succeed.")
-    path = models.TextField(blank=True, help_text="Where its results are mounted; empty: nowhere.")
-    bundle = models.CharField(max_length=64, blank=True, help_text="The digest of these results.")
+    any_end = models.BooleanField(
+        "any outcome", default=False, help_text="Whether a failed predecessor satisfies the dependency, too."
+    )
+    path = models.TextField(
+        "mount path",
+        blank=True,
+        help_text="The path at which the predecessor's results are mounted. Empty: the results are not mounted.",
+    )
+    bundle = models.CharField(
+        "results digest", max_length=64, blank=True, help_text="The digest of the predecessor's results."
+    )
     earlier_bundles = models.JSONField(
-        default=list, blank=True, help_text="The digests of earlier results, which versions may still mount."
+        "earlier results digests",
+        default=list,
+        blank=True,
+        help_text="The digests of earlier results of the predecessor, which older versions may still mount.",
     )
-    met = models.BooleanField(default=False)
+    met = models.BooleanField(
+        "satisfied",
+        default=False,
+        help_text="Whether the predecessor has ended as required and the results are stored.",
+    )
 
     class Meta:
+        verbose_name = "dependency"
+        verbose_name_plural = "dependencies"
         ordering = ["pk"]
         constraints = [
             models.CheckConstraint(

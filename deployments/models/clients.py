@@ -22,13 +22,39 @@ class SubnetClient(models.Model):
     no longer use the deployment.
     """
 
-    id = models.CharField(primary_key=True, max_length=12, default=new_key, editable=False)
-    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="clients")
-    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="subnet_clients")
-    name = models.CharField(max_length=64, blank=True, help_text="A note that says which computer it is.")
-    public_key = models.CharField(max_length=44, editable=False)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    expires_at = models.DateTimeField(null=True, blank=True)
+    id = models.CharField(
+        "ID",
+        primary_key=True,
+        max_length=12,
+        default=new_key,
+        editable=False,
+        help_text="The random ID of the connected computer.",
+    )
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="clients",
+        help_text="The deployment to whose private network the computer is connected.",
+    )
+    identity = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="subnet_clients",
+        verbose_name="person",
+        help_text="The person who connected the computer.",
+    )
+    name = models.CharField(
+        max_length=64, blank=True, help_text="A name that tells people which computer this is."
+    )
+    public_key = models.CharField(
+        max_length=44, editable=False, help_text="The computer's WireGuard public key."
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the computer was connected."
+    )
+    expires_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the computer's access ends. Empty: no time limit."
+    )
 
     class Meta:
         ordering = ["created_at", "id"]

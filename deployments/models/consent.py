@@ -18,9 +18,17 @@ from node.pages.rules.local_time import format_local_time
 class AcceptedSite(Recorded):
     """Another site on which a person lets their work run, although its owner can read their files and secrets."""
 
-    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="accepted_sites")
-    site = models.CharField(max_length=160, help_text="DID of the site.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    identity = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="accepted_sites",
+        verbose_name="person",
+        help_text="The person who lets their work run on the other site.",
+    )
+    site = models.CharField(max_length=160, help_text="The DID of the accepted site.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the person accepted the site."
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["identity", "site"], name="site_accepted_once")]
@@ -33,10 +41,21 @@ class OwnMachinesRule(Recorded):
     """A person or a team whose work is placed only on the machines of this site."""
 
     identity = models.OneToOneField(
-        Identity, null=True, blank=True, on_delete=models.CASCADE, related_name="own_machines_rule"
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="own_machines_rule",
+        verbose_name="person",
+        help_text="The person whose work must stay on this site's machines. Empty for a team's rule.",
     )
     team = models.OneToOneField(
-        "capabilities.Team", null=True, blank=True, on_delete=models.CASCADE, related_name="own_machines_rule"
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="own_machines_rule",
+        help_text="The team whose work must stay on this site's machines. Empty for a person's rule.",
     )
 
     class Meta:
@@ -54,7 +73,10 @@ class LendingPause(Recorded):
     """A period in which the site, a machine or a GPU accepts no new work from other sites."""
 
     by = models.CharField(
-        max_length=160, blank=True, help_text="The name of the person who paused, if any did."
+        "paused by",
+        max_length=160,
+        blank=True,
+        help_text="The name of the person who paused lending. Empty for an automatic pause.",
     )
     node = models.ForeignKey(
         "node.Node",
@@ -62,12 +84,24 @@ class LendingPause(Recorded):
         blank=True,
         on_delete=models.CASCADE,
         related_name="+",
-        help_text="Empty: all.",
+        help_text="The node that accepts no work from other sites. Empty: all nodes of this site.",
     )
-    gpu = models.CharField(max_length=300, blank=True, default="", help_text="The card that its owner uses.")
-    evicts = models.BooleanField(default=False, help_text="Their running work has to leave, too.")
-    until = models.DateTimeField(null=True, blank=True, help_text="Empty: until somebody resumes.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    gpu = models.CharField(
+        "GPU",
+        max_length=300,
+        blank=True,
+        default="",
+        help_text="The GPU that the machine's owner is using. Empty for a pause of whole machines.",
+    )
+    evicts = models.BooleanField(
+        "evicts running work",
+        default=False,
+        help_text="Whether work of other sites that is already running has to stop, too.",
+    )
+    until = models.DateTimeField(
+        null=True, blank=True, help_text="When the pause ends. Empty: when somebody resumes lending."
+    )
+    created_at = models.DateTimeField(default=timezone.now, editable=False, help_text="When the pause began.")
 
     def __str__(self) -> str:
         return "a GPU in use by its owner" if self.gpu else f"lending paused by {self.by}"

@@ -22,9 +22,17 @@ from deployments.billing.cost.rules.statement import SignedStatement, StatementS
 class PriceLimit(Recorded):
     """The hourly price above which a person must approve a deployment before it starts."""
 
-    identity = models.OneToOneField(Identity, on_delete=models.CASCADE, related_name="price_limit")
-    amount = models.CharField(max_length=40, help_text="For an hour, as a decimal.")
-    currency = models.CharField(max_length=10, blank=True)
+    identity = models.OneToOneField(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="price_limit",
+        verbose_name="person",
+        help_text="The person who must approve deployments above the limit.",
+    )
+    amount = models.CharField(
+        max_length=40, help_text="The highest price per hour that needs no approval, as a decimal number."
+    )
+    currency = models.CharField(max_length=10, blank=True, help_text="The currency of the amount.")
 
     def __str__(self) -> str:
         return f"{self.identity} is asked above {self.amount} {self.currency} an hour"
@@ -33,12 +41,27 @@ class PriceLimit(Recorded):
 class Budget(Recorded):
     """The money that a person or a team may spend on other sites each month, in one currency."""
 
-    identity = models.ForeignKey(Identity, null=True, blank=True, on_delete=models.CASCADE, related_name="+")
-    team = models.ForeignKey(
-        "capabilities.Team", null=True, blank=True, on_delete=models.CASCADE, related_name="+"
+    identity = models.ForeignKey(
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        verbose_name="person",
+        help_text="The person whose spending is limited. Empty for a team's budget.",
     )
-    amount = models.CharField(max_length=40, help_text="For a month, as a decimal.")
-    currency = models.CharField(max_length=10)
+    team = models.ForeignKey(
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The team whose spending is limited. Empty for a person's budget.",
+    )
+    amount = models.CharField(
+        max_length=40, help_text="The most that may be spent in one month, as a decimal number."
+    )
+    currency = models.CharField(max_length=10, help_text="The currency of the amount.")
 
     class Meta:
         constraints = [
@@ -54,8 +77,11 @@ class Budget(Recorded):
 class Between(models.Model):
     """The base of records about work between this site and another one, in one direction."""
 
-    site = models.CharField(max_length=160, help_text="DID of the other site.")
-    given = models.BooleanField(help_text="This site is the provider.")
+    site = models.CharField(max_length=160, help_text="The DID of the other site.")
+    given = models.BooleanField(
+        "provided by this site",
+        help_text="Whether this site runs the work for the other site, rather than the reverse.",
+    )
 
     class Meta:
         abstract = True
@@ -64,35 +90,104 @@ class Between(models.Model):
 class Charge(Between):
     """A metered period at one price. It stores copies of all names, because it outlives its deployment."""
 
-    kind = models.CharField(max_length=10, choices=[(choice.value, choice.value) for choice in ChargeKind])
+    kind = models.CharField(
+        max_length=10,
+        choices=[(choice.value, choice.value) for choice in ChargeKind],
+        help_text="The type of the charge, such as the running time of an instance or the storage of a volume.",
+    )
     subject = models.CharField(
-        max_length=160, blank=True, help_text="Id of the deployment, or name of the volume."
+        max_length=160,
+        blank=True,
+        help_text="The ID of the deployment, or the name of the volume, that is charged for.",
     )
     key = models.CharField(
-        max_length=400, help_text="The thing that is counted, such as the instance NAME~ROUND."
+        "metered item", max_length=400, help_text="The item that is metered, such as the instance NAME~ROUND."
     )
-    number = models.PositiveIntegerField(default=0, help_text="Counts the spans of that thing.")
-    start = models.BigIntegerField(help_text="In seconds since 1970.")
+    number = models.PositiveIntegerField(
+        "period number",
+        default=0,
+        help_text="The position of this period among the metered periods of the same item.",
+    )
+    start = models.BigIntegerField(help_text="When the period began, in seconds since 1970.")
     end = models.BigIntegerField(
-        default=OPEN, help_text="The first second after it; far ahead while it goes on."
+        default=OPEN,
+        help_text=(
+            "The first second after the period, in seconds since 1970. Far in the future while the period "
+            "lasts."
+        ),
     )
-    price = models.CharField(max_length=100, default="0")
-    per_s = models.BigIntegerField(help_text="The price is for so many seconds; 0: it is due once.")
-    currency = models.CharField(max_length=10, blank=True)
-    contract = models.CharField(max_length=160, blank=True, help_text="Its DID.")
-    volume_rate = models.CharField(max_length=60, blank=True, help_text="The rate for volumes in its bid.")
-    name = models.CharField(max_length=200, blank=True)
-    person = models.CharField(max_length=16, blank=True, help_text="The key of the person at the provider.")
-    person_name = models.CharField(max_length=200, blank=True)
-    owner = models.ForeignKey(Identity, null=True, blank=True, on_delete=models.SET_NULL, related_name="+")
+    price = models.CharField(
+        max_length=100,
+        default="0",
+        help_text="The price for one pricing interval, as an exact number in text.",
+    )
+    per_s = models.BigIntegerField(
+        "pricing interval",
+        help_text="The number of seconds that the price pays for. 0: the price is due once.",
+    )
+    currency = models.CharField(max_length=10, blank=True, help_text="The currency of the price.")
+    contract = models.CharField(
+        max_length=160, blank=True, help_text="The DID of the contract that sets the price, if any."
+    )
+    volume_rate = models.CharField(
+        max_length=60, blank=True, help_text="The price for storing volumes that the winning bid stated."
+    )
+    name = models.CharField(
+        max_length=200,
+        blank=True,
+        help_text="The name of the deployment or volume at the time of the charge.",
+    )
+    person = models.CharField(
+        "person's key",
+        max_length=16,
+        blank=True,
+        help_text="The key by which the providing site knows the person who owns the work.",
+    )
+    person_name = models.CharField(
+        "person's name",
+        max_length=200,
+        blank=True,
+        help_text="The name of the person who owns the work, if known.",
+    )
+    owner = models.ForeignKey(
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The identity that owns the work.",
+    )
     team = models.ForeignKey(
-        "capabilities.Team", null=True, blank=True, on_delete=models.SET_NULL, related_name="+"
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The team against whose budget the charge counts, if any.",
     )
-    machine = models.CharField(max_length=160, blank=True, help_text="Peer id of the node.")
-    machine_name = models.CharField(max_length=64, blank=True)
-    allocation = models.CharField(max_length=255, blank=True, help_text="The key of the instance's row.")
-    boot = models.CharField(max_length=40, blank=True, help_text="Id of the boot in which the node began it.")
-    booted = models.FloatField(default=0.0, help_text="The time of that boot, by the clock of `start`.")
+    machine = models.CharField(
+        max_length=160, blank=True, help_text="The peer ID of the node that did the work."
+    )
+    machine_name = models.CharField(
+        max_length=64, blank=True, help_text="The name of the node that did the work."
+    )
+    allocation = models.CharField(
+        max_length=255, blank=True, help_text="The primary key of the allocation instance that is metered."
+    )
+    boot = models.CharField(
+        "boot ID",
+        max_length=40,
+        blank=True,
+        help_text="The ID of the machine's boot during which the period began.",
+    )
+    booted = models.FloatField(
+        "boot time",
+        default=0.0,
+        help_text=(
+            "When the machine booted, in seconds since 1970. A change of this time reveals that the clock "
+            "was set."
+        ),
+    )
 
     class Meta:
         constraints = [
@@ -118,27 +213,50 @@ class Charge(Between):
 class Exchanged(Between):
     """A signed document of which the other site keeps a copy, too."""
 
-    document = models.JSONField(default=dict, blank=True, help_text="This site's copy, with all signatures.")
-    untold = models.BooleanField(default=False, help_text="The other site may lack a part of this copy.")
-    tell_at = models.DateTimeField(null=True, blank=True, db_index=True, help_text="When it is sent next.")
-    trouble = models.CharField(max_length=500, blank=True, help_text="Why it has not arrived.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    document = models.JSONField(
+        default=dict, blank=True, help_text="This site's copy of the signed document, with all signatures."
+    )
+    untold = models.BooleanField(
+        "needs sending",
+        default=False,
+        help_text="Whether this copy has changes that the other site may not have received.",
+    )
+    tell_at = models.DateTimeField(
+        "next sending at",
+        null=True,
+        blank=True,
+        db_index=True,
+        help_text="When this site next sends the document to the other site.",
+    )
+    trouble = models.CharField(
+        "last error",
+        max_length=500,
+        blank=True,
+        help_text="Why the document could not be delivered to the other site.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When this site first stored the document."
+    )
 
     class Meta:
         abstract = True
 
 
 class Contract(Recorded, Exchanged):
-    """A contract. The columns repeat what queries need of its document."""
+    """An agreement on prices between two sites. The columns repeat the parts of the document that queries need."""
 
     not_recorded = ("document", "untold", "tell_at", "trouble")
 
-    did = models.CharField(primary_key=True, max_length=160)
-    signed = models.BooleanField(default=False, help_text="Both sites have signed it.")
-    leave_at = models.DateTimeField(help_text="It takes no work from then on.")
-    ends_at = models.DateTimeField()
+    did = models.CharField(
+        "DID", primary_key=True, max_length=160, help_text="The DID that identifies the contract."
+    )
+    signed = models.BooleanField(default=False, help_text="Whether both sites have signed the contract.")
+    leave_at = models.DateTimeField(
+        "closed to new work at", help_text="From when no new work is accepted under the contract."
+    )
+    ends_at = models.DateTimeField(help_text="When the contract ends.")
     settled_at = models.DateTimeField(
-        null=True, blank=True, help_text="All its statements are paid since then."
+        null=True, blank=True, help_text="When the last statement under the contract was paid."
     )
 
     class Meta:
@@ -154,24 +272,32 @@ class Contract(Recorded, Exchanged):
 
 
 class Statement(Recorded, Exchanged):
-    """The statement of a period within one month. The columns repeat what lists need of its document."""
+    """A bill between two sites for a period within one month. The columns repeat what lists need of the document."""
 
     not_recorded = ("document", "untold", "tell_at", "trouble")
 
-    id = models.CharField(primary_key=True, max_length=16)
+    id = models.CharField("ID", primary_key=True, max_length=16, help_text="The ID of the statement.")
     site_name = models.CharField(
-        max_length=200, blank=True, help_text="It outlasts the agreement with the site."
+        max_length=200,
+        blank=True,
+        help_text="The name of the other site, copied so that the name outlasts the connection to that site.",
     )
-    start = models.BigIntegerField(help_text="In seconds since 1970.")
-    end = models.BigIntegerField()
+    start = models.BigIntegerField(help_text="When the billed period began, in seconds since 1970.")
+    end = models.BigIntegerField(help_text="When the billed period ended, in seconds since 1970.")
     standing = models.CharField(
+        "state",
         max_length=11,
         default=StatementState.DUE.value,
         choices=[(choice.value, choice.value) for choice in StatementState],
+        help_text="How far the two sites have come in agreeing on the statement and settling the amount.",
     )
-    seconds = models.BigIntegerField(default=0, help_text="The time of all instances.")
-    totals = models.JSONField(default=list, blank=True, help_text="The money that is due.")
-    differences = models.PositiveIntegerField(default=0, help_text="The lines on which the sites disagree.")
+    seconds = models.BigIntegerField(
+        "billed time", default=0, help_text="The running time of all billed instances together, in seconds."
+    )
+    totals = models.JSONField(default=list, blank=True, help_text="The amounts that are due, by currency.")
+    differences = models.PositiveIntegerField(
+        default=0, help_text="The number of lines on which the two sites disagree."
+    )
 
     class Meta:
         ordering = ["-start", "id"]

@@ -17,6 +17,7 @@ from deployments.models.allocation import (
 )
 from deployments.models.version import Update, Version
 from deployments.rules import states
+from deployments.rules.events import News
 from deployments.rules.limit_hints import Series
 from deployments.rules.outcomes import Outcome
 from deployments.rules.sharing import Level
@@ -78,79 +79,131 @@ class Deployment(StatedReason, Recorded):
 
     Status: TypeAlias = states.Status
 
-    id = models.CharField(primary_key=True, max_length=64, help_text="Hex SHA-256 of peer id and a UUID.")
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="deployments")
+    id = models.CharField(
+        "ID",
+        primary_key=True,
+        max_length=64,
+        help_text="The ID of the deployment: a SHA-256 hash of the node's peer ID and a UUID, in hexadecimal.",
+    )
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="deployments",
+        help_text="The person who submitted the deployment, or the other site for which the deployment runs here.",
+    )
     team = models.ForeignKey(
         "capabilities.Team",
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
         related_name="deployments",
-        help_text="Whose members see it, and act on it as their role there says.",
+        help_text=(
+            "The team with which the deployment is shared. Each member's role in the team limits what that "
+            "member may do."
+        ),
     )
     team_level = models.CharField(
+        "team's access",
         max_length=6,
         default=Level.MANAGE,
         choices=[(level.value, level.words) for level in Level],
-        help_text="The most that members of the team may do.",
+        help_text="The most that members of the team may do with the deployment.",
     )
     with_people = models.BooleanField(
-        default=False, editable=False, help_text="There are people with whom it is shared."
+        "shared with people",
+        default=False,
+        editable=False,
+        help_text="Whether the deployment is shared with individual people.",
     )
     machines = models.CharField(
+        "allowed machines",
         max_length=8,
         default="any",
         db_default="any",
         choices=[(choice, choice) for choice in ("any", "accepted", "own")],
-        help_text="Whose machines it may use: those of any site, of sites that its owner accepts, or this site's own.",
+        help_text=(
+            "Whose machines the deployment may use: any site's (any), this site's and accepted sites' "
+            "(accepted), or only this site's (own)."
+        ),
     )
-    orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="orchestrated")
+    orchestrator = models.ForeignKey(
+        Node,
+        on_delete=models.PROTECT,
+        related_name="orchestrated",
+        help_text="The node of this site that places and tracks the deployment.",
+    )
     site = models.CharField(
         max_length=160,
         blank=True,
         editable=False,
-        help_text="DID of the site that orchestrates it, of which this site has a part as a job; empty: this one.",
+        help_text=(
+            "For work that runs here for another site: the DID of that site. Empty for this site's own "
+            "deployments."
+        ),
     )
     person = models.CharField(
+        "person's key",
         max_length=KEY_LENGTH,
         blank=True,
         editable=False,
-        help_text="For a job, the key of the person at that site; empty if the site runs a release that tells none.",
+        help_text=(
+            "For work of another site: the key of the person there who owns the work. Empty if that site's "
+            "release sends none."
+        ),
     )
     name = models.CharField(
-        max_length=200, help_text="The name that people see; from metadata.name or the allocations."
+        max_length=200,
+        help_text="The name that people see, taken from metadata.name or from the names of the allocations.",
     )
     status = models.CharField(
-        max_length=12, choices=states.build_enum_choices(Status), default=Status.PREPARING.value
+        max_length=12,
+        choices=states.build_enum_choices(Status),
+        default=Status.PREPARING.value,
+        help_text="The phase that the deployment is in, derived from the states of the allocations.",
     )
     outcome = models.CharField(
         max_length=11,
         blank=True,
         choices=[(choice.value, choice.value) for choice in Outcome],
-        help_text="How it has ended; empty while it has not. `unconfirmed`: who runs a part could not be told yet.",
+        help_text=(
+            'How the deployment ended; empty before the end. "unconfirmed" means that a machine or site '
+            "with a part of the work has not confirmed the stop."
+        ),
     )
-    reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
+    reason = models.TextField(
+        blank=True, help_text="Why the deployment failed, or why the deployment has the current status."
+    )
     series = models.CharField(
         max_length=64,
         blank=True,
         default="",
         db_default="",
         editable=False,
-        help_text="The array or schedule of which it is one run, such as `array:ID`. Lists leave runs out.",
+        help_text=(
+            "The array or schedule that started the deployment, such as array:ID. Lists of deployments hide "
+            "such runs."
+        ),
     )
     first_checkpoints = models.JSONField(
+        "initial checkpoints",
         null=True,
         blank=True,
         editable=False,
-        help_text="For an array's task whose last machine was lost: the digest of each allocation's last results.",
+        help_text=(
+            "For an array's task whose previous machine was lost: by allocation, the digest of the results "
+            "to continue with."
+        ),
     )
-    only_tasks = models.BooleanField(default=False)
+    only_tasks = models.BooleanField(
+        default=False,
+        help_text="Whether all allocations are tasks, so that the deployment ends without being stopped.",
+    )
     version = models.ForeignKey(
         Version,
         on_delete=models.DO_NOTHING,  # only deleted together with the deployment
         related_name="+",
         editable=False,
-        help_text="The version that is wanted.",
+        help_text="The version of the ensemble that should be running.",
     )
     update = models.ForeignKey(
         Update,
@@ -159,14 +212,18 @@ class Deployment(StatedReason, Recorded):
         on_delete=models.DO_NOTHING,  # only deleted together with the deployment
         related_name="+",
         editable=False,
-        help_text="The update that is under way.",
+        help_text="The update or move that is in progress, if any.",
     )
     desired = models.CharField(
+        "desired state",
         max_length=4,
         default=Desired.RUN.value,
         choices=[(choice.value, choice.value) for choice in (Desired.RUN, Desired.STOP)],
+        help_text="Whether the deployment should run or stop.",
     )
-    failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
+    failure = models.TextField(
+        blank=True, help_text="Why the deployment will be marked as failed once all allocations have stopped."
+    )
     failure_code = models.CharField(  # noqa: DJ001
         max_length=64,
         null=True,
@@ -178,81 +235,170 @@ class Deployment(StatedReason, Recorded):
         null=True, blank=True, editable=False, help_text="The names and figures in the failure, for programs."
     )
     unreconciled = models.BooleanField(
-        default=False, editable=False, help_text="Another site has reported what the engine has not seen yet."
-    )
-    has_subnet = models.BooleanField(
+        "has unprocessed reports",
         default=False,
         editable=False,
-        help_text="It has a private network over several members, or asks for one.",
+        help_text="Whether another site has reported changes that the engine has not processed yet.",
+    )
+    has_subnet = models.BooleanField(
+        "has a private network",
+        default=False,
+        editable=False,
+        help_text="Whether the deployment has, or asks for, a private network that spans several machines.",
     )
     delete_wanted = models.BooleanField(
+        "deletion requested",
         default=False,
-        help_text="It is deleted: nobody sees it any more, and a worker takes its rows and files away.",
+        help_text=(
+            "Whether the deployment was deleted. The deployment is then hidden until a worker has removed "
+            "the rows and files."
+        ),
     )
-    attempt = models.PositiveIntegerField(default=0, help_text="Rounds of bid and commit so far.")
+    attempt = models.PositiveIntegerField(
+        "bidding rounds",
+        default=0,
+        help_text="How many bidding rounds have been held to place the deployment.",
+    )
     predecessors = models.JSONField(
         default=list,
         blank=True,
         editable=False,
-        help_text="Ids of the deployments that it replaces. What they hold counts as its room, until they have ended.",
+        help_text=(
+            "The IDs of the deployments that this one replaces. Their reserved resources count as available "
+            "to this deployment."
+        ),
     )
-    deadline_at = models.DateTimeField(help_text="Running must be reached by then.")
-    queue_wanted = models.BooleanField(default=False, help_text="Waits when it does not fit now.")
-    queue_until = models.DateTimeField(null=True, blank=True, help_text="It waits no longer than that.")
+    deadline_at = models.DateTimeField(
+        "start deadline", help_text="The time by which the deployment must be running, or else fails."
+    )
+    queue_wanted = models.BooleanField(
+        "may wait in the queue",
+        default=False,
+        help_text=(
+            "Whether the deployment waits in the queue, instead of failing, when no machine has enough "
+            "capacity."
+        ),
+    )
+    queue_until = models.DateTimeField(
+        "queue deadline", null=True, blank=True, help_text="When the deployment stops waiting in the queue."
+    )
     queued_at = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="Waits in the queue since then."
+        "queued since",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Since when the deployment waits in the queue. Empty outside the queue.",
     )
     # These may be null, so that SQLite adds them without copying the table.
     awaits = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+        "waits for other work",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether the deployment waits for another deployment or array to end before being placed.",
     )
     waits_for_machine = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="Its machines are offline, or were taken back."
+        "waits for a machine",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether the deployment's machines are offline or were taken back by their owners.",
     )
     on_demand = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="It sleeps when idle, or has copies by load."
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether the deployment sleeps when idle, or scales the number of replicas with the load.",
     )
     used_at = models.DateTimeField(
+        "last used at",
         null=True,
         blank=True,
         editable=False,
-        help_text="For one that may sleep: its last use or computation.",
+        help_text="For a deployment that sleeps when idle: when the deployment was last used or busy.",
     )
     asleep_at = models.DateTimeField(
+        "asleep since",
         null=True,
         blank=True,
         editable=False,
-        help_text="It was stopped then because it was idle, and a use starts it. Null once it has room again.",
+        help_text=(
+            "When the deployment was stopped for being idle. Emptied once a request has woken the "
+            "deployment and resources are reserved again."
+        ),
     )
     off_hours_at = models.DateTimeField(
+        "outside running hours since",
         null=True,
         blank=True,
         editable=False,
-        help_text="Its hours stopped it then, and start it when they begin again.",
+        help_text=(
+            "When the deployment was stopped because the running hours ended. The next running hours start "
+            "the deployment again."
+        ),
     )
     copies = models.JSONField(
-        null=True, blank=True, editable=False, help_text="The wanted copies of services with `autoscale`."
-    )
-    # The span in which the row was created (`deployments/monitoring/tracing.py`); empty while traces are off.
-    trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    updated_at = models.DateTimeField(default=timezone.now, editable=False)
-    running_at = models.DateTimeField(
+        "replica counts",
         null=True,
         blank=True,
         editable=False,
-        help_text="When everything had been started for the first time.",
+        help_text="For each service with autoscale: the number of replicas that should run.",
     )
-    completed_at = models.DateTimeField(null=True, blank=True, editable=False)
+    # The span in which the row was created (`deployments/monitoring/tracing.py`); empty while traces are off.
+    trace = models.CharField(
+        max_length=TRACEPARENT_LENGTH,
+        default=carried,
+        blank=True,
+        editable=False,
+        help_text="The W3C traceparent of the request that created the deployment. Empty while tracing is off.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the deployment was submitted."
+    )
+    updated_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the deployment last changed."
+    )
+    running_at = models.DateTimeField(
+        "first running at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When all allocations had been started for the first time.",
+    )
+    completed_at = models.DateTimeField(
+        "ended at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When the deployment ended, with whatever outcome.",
+    )
     name_owners = models.JSONField(
-        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
+        "owners of referenced names",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text=(
+            "For each secret, dataset and disk image that the ensemble names: the owner to whom the name "
+            "was resolved."
+        ),
     )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
-    reasons = models.JSONField(default=list, blank=True, help_text="Each failed check with its numbers.")
-    demand = models.JSONField(
-        default=dict, blank=True, editable=False, help_text="Its needs: parts, static and dynamic ports."
+    reasons = models.JSONField(
+        "failed checks",
+        default=list,
+        blank=True,
+        help_text="The placement checks that failed, each with the figures that were compared.",
     )
-    metadata = models.JSONField(default=dict, blank=True)
+    demand = models.JSONField(
+        "resource demand",
+        default=dict,
+        blank=True,
+        editable=False,
+        help_text="The resources of each allocation and the ports that the deployment needs, as used by the queue.",
+    )
+    metadata = models.JSONField(
+        default=dict, blank=True, help_text='The keys and values under "metadata" in the ensemble file.'
+    )
 
     class Meta:
         ordering = ["-created_at"]
@@ -413,20 +559,49 @@ class Deployment(StatedReason, Recorded):
 class DeploymentEvent(StatedEvent):
     """One event on a deployment's timeline. Every status change adds one."""
 
-    deployment = models.ForeignKey(Deployment, on_delete=models.CASCADE, related_name="events")
-    allocation = models.ForeignKey(
-        Allocation, null=True, blank=True, on_delete=models.CASCADE, related_name="events"
+    deployment = models.ForeignKey(
+        Deployment,
+        on_delete=models.CASCADE,
+        related_name="events",
+        help_text="The deployment on whose timeline the event appears.",
     )
-    at = models.DateTimeField(default=timezone.now)
-    actor = models.CharField(max_length=160, blank=True, help_text="DID, empty for the node itself.")
-    kind = models.CharField(max_length=40, help_text="status, bid, commit, allocation, progress, shutdown")
-    data = models.JSONField(default=dict, blank=True)
+    allocation = models.ForeignKey(
+        Allocation,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="events",
+        help_text="The allocation that the event concerns. Empty for an event of the whole deployment.",
+    )
+    at = models.DateTimeField("time", default=timezone.now, help_text="When the event happened.")
+    actor = models.CharField(
+        max_length=160,
+        blank=True,
+        help_text="The DID of the person or site that caused the event. Empty for an event that the node caused.",
+    )
+    kind = models.CharField(
+        max_length=40,
+        help_text="The category of the event, such as status, bid, commit, allocation, progress or shutdown.",
+    )
+    data = models.JSONField(
+        default=dict, blank=True, help_text="Further details of the event, which depend on the kind."
+    )
     # These may be null, so that SQLite adds them without copying the table.
     news = models.CharField(  # noqa: DJ001
-        max_length=12, null=True, blank=True, editable=False, help_text="Why it may be worth a notice."
+        "notice trigger",
+        max_length=12,
+        null=True,
+        blank=True,
+        editable=False,
+        choices=states.build_enum_choices(News),
+        help_text="Why the event may deserve a notice to the owner, such as a crash. Empty for routine events.",
     )
     untold = models.BooleanField(
-        null=True, blank=True, editable=False, help_text="The decision about its notice is still open."
+        "notice pending",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Whether a worker still has to decide on sending a notice about the event.",
     )
 
     class Meta:

@@ -27,42 +27,108 @@ class ExecSession(models.Model):
         related_name="exec_sessions",
         null=True,
         blank=True,
-        help_text="Empty for work on the files of a volume.",
+        help_text="The allocation in which the command runs. Empty for a file operation on a volume.",
     )
     volume = models.ForeignKey(
-        "node.Volume", on_delete=models.CASCADE, related_name="exec_sessions", null=True, blank=True
+        "node.Volume",
+        on_delete=models.CASCADE,
+        related_name="exec_sessions",
+        null=True,
+        blank=True,
+        help_text="The volume whose files are read or changed. Empty for a session in an allocation.",
     )
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="exec_sessions")
-    execution_id = models.CharField(max_length=80, help_text="The attempt it runs in.")
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="exec_sessions",
+        help_text="The person or site that requested the session.",
+    )
+    execution_id = models.CharField(
+        "execution ID",
+        max_length=80,
+        help_text="The executor's name for the attempt in which the command runs.",
+    )
     digest = models.CharField(
-        max_length=64, unique=True, editable=False, help_text="The digest of the ticket."
+        "ticket digest",
+        max_length=64,
+        unique=True,
+        editable=False,
+        help_text="The hash of the single-use ticket that opens the session.",
     )
-    command = models.JSONField(default=list, blank=True, help_text="Its words; empty: a shell.")
-    tty = models.BooleanField(default=False)
-    rows = models.PositiveIntegerField(default=24)
-    columns = models.PositiveIntegerField(default=80)
-    term = models.CharField(max_length=40, blank=True)
+    command = models.JSONField(
+        default=list, blank=True, help_text="The command and the arguments. Empty: a shell."
+    )
+    tty = models.BooleanField(
+        "terminal", default=False, help_text="Whether the command runs in a pseudo-terminal."
+    )
+    rows = models.PositiveIntegerField(default=24, help_text="The initial height of the terminal, in lines.")
+    columns = models.PositiveIntegerField(
+        default=80, help_text="The initial width of the terminal, in characters."
+    )
+    term = models.CharField(
+        "terminal type",
+        max_length=40,
+        blank=True,
+        help_text="The value of the TERM variable for the command.",
+    )
     user = models.CharField(
-        max_length=64, blank=True, help_text="Whose rights inside; empty: the workload's."
+        max_length=64,
+        blank=True,
+        help_text="The user as which the command runs in the container. Empty: the workload's user.",
     )
-    attach = models.BooleanField(default=False, help_text="Only input, for the workload's own process.")
+    attach = models.BooleanField(
+        default=False,
+        help_text="Whether the session sends input to the workload's main process, instead of running a command.",
+    )
     files = models.CharField(
-        max_length=16, blank=True, help_text="The work on files, whose path the command has."
+        "file operation",
+        max_length=16,
+        blank=True,
+        help_text=(
+            "The file operation that the session performs on the path in the command. Empty for an ordinary "
+            "command."
+        ),
     )
-    source = models.CharField(max_length=16, blank=True, help_text="web, rest or cli.")
-    remote_addr = models.CharField(max_length=64, blank=True)
+    source = models.CharField(
+        max_length=16,
+        blank=True,
+        help_text="The interface through which the session was requested, such as web, rest or cli.",
+    )
+    remote_addr = models.CharField(
+        "remote address",
+        max_length=64,
+        blank=True,
+        help_text="The network address from which the session was requested.",
+    )
     handle = models.CharField(
-        max_length=160, blank=True, editable=False, help_text="The executor's name of it."
+        max_length=160, blank=True, editable=False, help_text="The executor's name for the running command."
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    expires_at = models.DateTimeField(help_text="The ticket must be used by then.")
-    opened_at = models.DateTimeField(null=True, blank=True)
-    seen_at = models.DateTimeField(null=True, blank=True)
-    ended_at = models.DateTimeField(null=True, blank=True)
-    exit_code = models.IntegerField(null=True, blank=True)
-    reason = models.CharField(max_length=40, blank=True, help_text="Why it ended other than by itself.")
-    bytes_in = models.BigIntegerField(default=0)
-    bytes_out = models.BigIntegerField(default=0)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the session was requested."
+    )
+    expires_at = models.DateTimeField(help_text="When the ticket expires if the session has not been opened.")
+    opened_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the client opened the session with the ticket."
+    )
+    seen_at = models.DateTimeField(
+        "last heartbeat at",
+        null=True,
+        blank=True,
+        help_text="When the process that serves the session last reported to be alive.",
+    )
+    ended_at = models.DateTimeField(null=True, blank=True, help_text="When the session ended.")
+    exit_code = models.IntegerField(
+        null=True, blank=True, help_text="The exit code of the command, if the command has exited."
+    )
+    reason = models.CharField(
+        max_length=40, blank=True, help_text="Why the session was ended, unless the command simply exited."
+    )
+    bytes_in = models.BigIntegerField(
+        "input size", default=0, help_text="The number of bytes that the client sent to the command."
+    )
+    bytes_out = models.BigIntegerField(
+        "output size", default=0, help_text="The number of bytes that the command sent to the client."
+    )
 
     class Meta:
         ordering = ["-created_at"]
@@ -84,18 +150,48 @@ class SshLogin(models.Model):
     starts. It is deleted when the attempt has ended, or when it is revoked and its processes have been killed.
     """
 
-    id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
+    id = models.UUIDField(
+        "ID",
+        primary_key=True,
+        default=uuid.uuid4,
+        editable=False,
+        help_text="The random ID of the login, which also marks the login's processes.",
+    )
     allocation = models.ForeignKey(
-        "deployments.Allocation", on_delete=models.CASCADE, related_name="ssh_logins"
+        "deployments.Allocation",
+        on_delete=models.CASCADE,
+        related_name="ssh_logins",
+        help_text="The allocation to which the person logged in.",
     )
-    execution_id = models.CharField(max_length=80, help_text="The attempt that its processes run in.")
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="ssh_logins")
-    from_peer = models.BooleanField(default=False, help_text="The owner is another site.")
+    execution_id = models.CharField(
+        "execution ID",
+        max_length=80,
+        help_text="The executor's name for the attempt in which the login's processes run.",
+    )
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="ssh_logins",
+        help_text="The person or site that logged in.",
+    )
+    from_peer = models.BooleanField(
+        "from another site", default=False, help_text="Whether the login came through another site."
+    )
     token_key = models.CharField(
-        max_length=64, blank=True, help_text="The key of the API token, if one was used."
+        max_length=64,
+        blank=True,
+        help_text="The key of the API token that authorized the login, if one was used.",
     )
-    user = models.CharField(max_length=64, blank=True, help_text="The user inside; empty: the workload's.")
-    revoked = models.BooleanField(default=False, help_text="Its processes are to be killed.")
+    user = models.CharField(
+        max_length=64, blank=True, help_text="The user in the container. Empty: the workload's user."
+    )
+    revoked = models.BooleanField(
+        default=False,
+        help_text="Whether the access was withdrawn, so that the login's processes must be killed.",
+    )
+
+    class Meta:
+        verbose_name = "SSH login"
 
     def __str__(self) -> str:
         return f"ssh login of {self.owner} in {self.allocation_id}"

@@ -24,15 +24,42 @@ class WebAddress(models.Model):
     another one.
     """
 
-    name = models.CharField(max_length=63, unique=True)
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="web_addresses")
-    deployment_name = models.CharField(max_length=200)
-    only = models.CharField(max_length=64, blank=True)
-    allocation = models.CharField(max_length=511, help_text="node.allocation, as in the ensemble.")
-    port = models.PositiveIntegerField(help_text="The port inside the allocation.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    name = models.CharField(
+        max_length=63,
+        unique=True,
+        help_text="The first label of the host name, such as notebook in notebook.apps.example.org.",
+    )
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="web_addresses",
+        help_text="The owner of the deployments that the address leads to.",
+    )
+    deployment_name = models.CharField(
+        max_length=200, help_text="The name of the deployments that the address leads to."
+    )
+    only = models.CharField(
+        "only for deployment",
+        max_length=64,
+        blank=True,
+        help_text=(
+            "The ID of the one deployment that the address leads to, if several have the same name. "
+            "Otherwise empty."
+        ),
+    )
+    allocation = models.CharField(
+        max_length=511,
+        help_text="The service that the address leads to, as NODE.ALLOCATION in the ensemble file.",
+    )
+    port = models.PositiveIntegerField(help_text="The port in the container to which requests are forwarded.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the address was created."
+    )
     access = models.CharField(
-        max_length=10, choices=Access.choices, default=Access.LOGIN, help_text="The people who may open it."
+        max_length=10,
+        choices=Access.choices,
+        default=Access.LOGIN,
+        help_text="The people who may open the address.",
     )
     deployment = models.ForeignKey(
         "deployments.Deployment",
@@ -40,7 +67,8 @@ class WebAddress(models.Model):
         related_name="+",
         null=True,
         blank=True,
-        help_text="The published one. For every other deployment of the name, people need a login.",
+        verbose_name="published deployment",
+        help_text="The deployment that was published. Other deployments of the same name still require a login.",
     )
     published_by = models.ForeignKey(
         Identity,
@@ -48,12 +76,27 @@ class WebAddress(models.Model):
         related_name="+",
         null=True,
         blank=True,
-        help_text="The publication counts while they may publish the deployment.",
+        help_text=(
+            "The person who published the deployment. The publication ends when that person loses the right "
+            "to publish."
+        ),
     )
-    link_digest = models.CharField(max_length=64, blank=True, editable=False)
-    link_ends_at = models.DateTimeField(null=True, blank=True)
+    link_digest = models.CharField(
+        max_length=64,
+        blank=True,
+        editable=False,
+        help_text="The hash of the secret in the link, if anybody with the link may open the address.",
+    )
+    link_ends_at = models.DateTimeField(
+        "link expires at", null=True, blank=True, help_text="When the secret link stops working."
+    )
     domain = models.CharField(
-        max_length=253, unique=True, null=True, blank=True, help_text="A host name of its own."
+        "custom domain",
+        max_length=253,
+        unique=True,
+        null=True,
+        blank=True,
+        help_text="A custom host name under which the service is reachable, too.",
     )
 
     class Meta:
@@ -80,16 +123,41 @@ class Visit(models.Model):
     It rests on a login of the site and ends with it. The row has only hashes of the ticket and the cookie.
     """
 
-    address = models.ForeignKey(WebAddress, on_delete=models.CASCADE, related_name="visits")
-    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="visits")
-    user = models.BigIntegerField(help_text="The account that is logged in.")
-    login = models.CharField(max_length=64, editable=False, help_text="The session of that login.")
-    digest = models.CharField(
-        max_length=64, unique=True, editable=False, help_text="The digest of the ticket or cookie."
+    address = models.ForeignKey(
+        WebAddress,
+        on_delete=models.CASCADE,
+        related_name="visits",
+        help_text="The web address to which the browser has access.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    entered_at = models.DateTimeField(null=True, blank=True)
-    expires_at = models.DateTimeField(db_index=True)
+    identity = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="visits",
+        verbose_name="person",
+        help_text="The person who uses the browser.",
+    )
+    user = models.BigIntegerField(
+        "account ID", help_text="The ID of the account that is logged in to the site."
+    )
+    login = models.CharField(
+        "login session",
+        max_length=64,
+        editable=False,
+        help_text="Identifies the session on the site from which the visit began. Logging out there ends the visit.",
+    )
+    digest = models.CharField(
+        max_length=64,
+        unique=True,
+        editable=False,
+        help_text="The hash of the single-use ticket, and later of the cookie that replaces the ticket.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the ticket was issued."
+    )
+    entered_at = models.DateTimeField(
+        null=True, blank=True, help_text="When the browser exchanged the ticket for a cookie."
+    )
+    expires_at = models.DateTimeField(db_index=True, help_text="When the ticket or the cookie expires.")
 
     class Meta:
         ordering = ["-created_at"]
@@ -101,19 +169,41 @@ class Visit(models.Model):
 class ServiceToken(models.Model):
     """A program's access to one web address. It is valid while its creator may open the deployment."""
 
-    address = models.ForeignKey(WebAddress, on_delete=models.CASCADE, related_name="tokens")
+    address = models.ForeignKey(
+        WebAddress,
+        on_delete=models.CASCADE,
+        related_name="tokens",
+        help_text="The web address that the token opens.",
+    )
     deployment = models.ForeignKey(
         "deployments.Deployment",
         on_delete=models.CASCADE,
         related_name="+",
-        help_text="The token opens no other deployment of the name.",
+        help_text="The only deployment that the token opens, even if others have the same name.",
     )
-    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="service_tokens")
-    name = models.CharField(max_length=64, blank=True, help_text="A note that says who uses the token.")
-    key = models.CharField(max_length=20, editable=False, help_text="The beginning of its text.")
-    digest = models.CharField(max_length=64, unique=True, editable=False, help_text="The digest of its text.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    expires_at = models.DateTimeField(db_index=True)
+    identity = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="service_tokens",
+        verbose_name="created by",
+        help_text="The person who created the token.",
+    )
+    name = models.CharField(max_length=64, blank=True, help_text="A name that says who uses the token.")
+    key = models.CharField(
+        max_length=20,
+        editable=False,
+        help_text="The first characters of the token, by which people recognize the token in lists.",
+    )
+    digest = models.CharField(
+        max_length=64,
+        unique=True,
+        editable=False,
+        help_text="The hash of the token. The plain token is not stored.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the token was created."
+    )
+    expires_at = models.DateTimeField(db_index=True, help_text="When the token stops working.")
 
     class Meta:
         ordering = ["-created_at"]

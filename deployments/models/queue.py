@@ -11,6 +11,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.models.deployment import SCHEDULE_SERIES_PREFIX
+from deployments.placement.consent.rules import Machines
 from deployments.rules.states import RunState, build_enum_choices
 from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 
@@ -24,18 +25,52 @@ class QueueGroup(Recorded):
     not_recorded = ("cpu_held_ms", "ram_held_mib_s", "gpu_held_s", "counted_to")
 
     identity = models.OneToOneField(
-        Identity, null=True, blank=True, on_delete=models.CASCADE, related_name="queue_group"
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="queue_group",
+        verbose_name="person",
+        help_text="The person whose deployments outside teams form the group. Empty for a team's group.",
     )
     team = models.OneToOneField(
-        "capabilities.Team", null=True, blank=True, on_delete=models.CASCADE, related_name="queue_group"
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="queue_group",
+        help_text="The team whose deployments form the group. Empty for a person's group.",
     )
     weight = models.FloatField(
-        db_column="share", default=1.0, help_text="How much it may use, compared with the other groups."
+        db_column="share",
+        default=1.0,
+        help_text="How much of the site's capacity the group is entitled to, relative to the other groups.",
     )
-    cpu_held_ms = models.FloatField(default=0.0, editable=False)
-    ram_held_mib_s = models.FloatField(default=0.0, editable=False)
-    gpu_held_s = models.FloatField(default=0.0, editable=False)
-    counted_to = models.DateTimeField(null=True, blank=True, editable=False)
+    cpu_held_ms = models.FloatField(
+        "recent CPU time",
+        default=0.0,
+        editable=False,
+        help_text="The processor time that the group has reserved, in milliseconds. Older use counts less.",
+    )
+    ram_held_mib_s = models.FloatField(
+        "recent memory use",
+        default=0.0,
+        editable=False,
+        help_text="The memory that the group has reserved, in MiB times seconds. Older use counts less.",
+    )
+    gpu_held_s = models.FloatField(
+        "recent GPU time",
+        default=0.0,
+        editable=False,
+        help_text="The GPU time that the group has reserved, in seconds. Older use counts less.",
+    )
+    counted_to = models.DateTimeField(
+        "counted until",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The time up to which the group's usage has been added up.",
+    )
 
     class Meta:
         constraints = [
@@ -63,57 +98,135 @@ class Schedule(Recorded):
 
     not_recorded = ("next_at", "reckoned_at", "source", "ensemble", "one_off", "name_owners", "overrides")
 
-    id = models.CharField(primary_key=True, max_length=16, default=schedule_id, editable=False)
-    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="schedules")
+    id = models.CharField(
+        "ID",
+        primary_key=True,
+        max_length=16,
+        default=schedule_id,
+        editable=False,
+        help_text="The random ID of the schedule.",
+    )
+    owner = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="schedules",
+        help_text="The person who created the schedule and owns the runs.",
+    )
     team = models.ForeignKey(
         "capabilities.Team",
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
         related_name="schedules",
-        help_text="Whose members see it and its runs.",
+        help_text="The team with which the schedule and the runs are shared.",
     )
-    name = models.CharField(max_length=200, help_text="Its runs have this name, too.")
+    name = models.CharField(max_length=200, help_text="The name of the schedule, which each run gets, too.")
     service = models.OneToOneField(
         "deployments.Deployment",
         null=True,
         blank=True,
         on_delete=models.CASCADE,
         related_name="hours",
-        help_text="The deployment whose hours these are; empty: each run is a new deployment.",
+        help_text="The deployment whose running hours the schedule defines. Empty if each run is a new deployment.",
     )
-    when = models.CharField(max_length=200, help_text="A cron line or an interval; for a service, its hours.")
-    time_zone = models.CharField(max_length=64, default="UTC")
+    when = models.CharField(
+        "times",
+        max_length=200,
+        help_text="A cron expression or an interval; for a service, the running hours.",
+    )
+    time_zone = models.CharField(
+        max_length=64, default="UTC", help_text="The IANA time zone in which the times are read."
+    )
     if_running = models.CharField(
-        max_length=8, choices=build_enum_choices(IfRunning), default=IfRunning.SKIP.value
+        max_length=8,
+        choices=build_enum_choices(IfRunning),
+        default=IfRunning.SKIP.value,
+        help_text="The policy for a run that is due while the previous run has not ended.",
     )
     if_missed = models.CharField(
-        max_length=8, choices=build_enum_choices(IfMissed), default=IfMissed.ONCE.value
+        max_length=8,
+        choices=build_enum_choices(IfMissed),
+        default=IfMissed.ONCE.value,
+        help_text="The policy for runs that were due while the site was down.",
     )
-    paused = models.BooleanField(default=False)
-    next_at = models.DateTimeField(db_index=True, help_text="The first time that has no run yet.")
-    reckoned_at = models.DateTimeField(help_text="When that was worked out. It shows a clock that went back.")
-    machines = models.CharField(max_length=8, default="any", help_text="Whose machines its runs may use.")
-    deadline_s = models.FloatField(null=True, blank=True, help_text="The time that a run has to start.")
-    queue_s = models.FloatField(null=True, blank=True, help_text="The time that a run may wait for room.")
+    paused = models.BooleanField(
+        default=False, help_text="Whether the schedule is paused, and so starts no runs."
+    )
+    next_at = models.DateTimeField(
+        "next run at", db_index=True, help_text="The earliest due time for which no run has been created yet."
+    )
+    reckoned_at = models.DateTimeField(
+        "next run computed at",
+        help_text="When the next run was computed. A time in the future reveals that the clock was set back.",
+    )
+    machines = models.CharField(
+        "allowed machines",
+        max_length=8,
+        default="any",
+        choices=build_enum_choices(Machines),
+        help_text=(
+            "Whose machines the runs may use: any site's (any), this site's and accepted sites' (accepted), "
+            "or only this site's (own)."
+        ),
+    )
+    deadline_s = models.FloatField(
+        "start deadline",
+        null=True,
+        blank=True,
+        help_text="The time in seconds within which a run must start.",
+    )
+    queue_s = models.FloatField(
+        "queue time",
+        null=True,
+        blank=True,
+        help_text="The time in seconds for which a run may wait in the queue for free capacity.",
+    )
     agreed_limit = models.CharField(
-        max_length=60, blank=True, help_text="The owner's price limit when they agreed to more."
+        "price limit at approval",
+        max_length=60,
+        blank=True,
+        help_text="The price limit that the owner had when approving a higher price.",
     )
-    agreed_price = models.JSONField(default=list, blank=True, help_text="That price for an hour.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    agreed_price = models.JSONField(
+        "approved price",
+        default=list,
+        blank=True,
+        help_text="The price per hour that the owner approved for the runs.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the schedule was created."
+    )
     name_owners = models.JSONField(
-        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
-    )
-    overrides = models.JSONField(
+        "owners of referenced names",
         null=True,
         blank=True,
         editable=False,
-        help_text="The file's values of the settings that options have overridden. Null before release 0.6.",
+        help_text=(
+            "For each secret, dataset and disk image that the ensemble names: the owner to whom the name "
+            "was resolved."
+        ),
+    )
+    overrides = models.JSONField(
+        "overridden settings",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text=(
+            "The file's original values of the settings that command options have overridden. Empty for "
+            "rows from before release 0.6."
+        ),
     )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
-    one_off = models.JSONField(default=dict, blank=True, help_text="The service and command of a one-off.")
-    source = models.TextField(blank=True, help_text="The YAML as submitted.")
-    ensemble = models.JSONField(default=dict, blank=True, help_text="The parsed ensemble (V1) of each run.")
+    one_off = models.JSONField(
+        "one-off command",
+        default=dict,
+        blank=True,
+        help_text="For a schedule that runs one command in a copy of a service: the service and the command.",
+    )
+    source = models.TextField(blank=True, help_text="The YAML file as submitted.")
+    ensemble = models.JSONField(
+        default=dict, blank=True, help_text="The parsed ensemble (format V1) that each run deploys."
+    )
 
     class Meta:
         ordering = ["name", "id"]
@@ -153,18 +266,38 @@ class ScheduleRun(models.Model):
 
     State: TypeAlias = RunState
 
-    schedule = models.ForeignKey(Schedule, on_delete=models.CASCADE, related_name="runs")
-    due_at = models.DateTimeField()
+    schedule = models.ForeignKey(
+        Schedule,
+        on_delete=models.CASCADE,
+        related_name="runs",
+        help_text="The schedule to which the run belongs.",
+    )
+    due_at = models.DateTimeField(help_text="When the run was due.")
     asked_by = models.CharField(
-        max_length=200, blank=True, help_text='The person who chose "Run now"; empty: the clock.'
+        "requested by",
+        max_length=200,
+        blank=True,
+        help_text='The person who chose "Run now". Empty for a run at a scheduled time.',
     )
     state = models.CharField(
-        max_length=8, choices=build_enum_choices(RunState), default=RunState.WAITING.value
+        max_length=8,
+        choices=build_enum_choices(RunState),
+        default=RunState.WAITING.value,
+        help_text="Whether the run is waiting or has started, or was skipped, missed or refused.",
     )
-    reason = models.TextField(blank=True, help_text="Why it waits, or has no deployment.")
-    not_before = models.DateTimeField(null=True, blank=True, help_text="It waits at least until then.")
+    reason = models.TextField(
+        blank=True, help_text="Why the run is waiting, or why no deployment was started."
+    )
+    not_before = models.DateTimeField(
+        null=True, blank=True, help_text="The earliest time at which a waiting run is tried again."
+    )
     deployment = models.ForeignKey(
-        "deployments.Deployment", null=True, blank=True, on_delete=models.SET_NULL, related_name="+"
+        "deployments.Deployment",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The deployment that the run started. Empty if there is none, or after the deployment was deleted.",
     )
 
     class Meta:

@@ -19,18 +19,54 @@ class Quota(Recorded):
         blank=True,
         on_delete=models.CASCADE,
         related_name="quota",
-        help_text="Empty: everybody.",
+        verbose_name="person",
+        help_text="The person to whom the quota applies. Empty for the default quota.",
     )
-    everybody = models.BooleanField(default=False, editable=False)
-    deployments = models.BigIntegerField(null=True, blank=True, help_text="Unfinished at once.")
-    cpu_centicores = models.BigIntegerField(null=True, blank=True, help_text="Cores times 100.")
-    ram_bytes = models.BigIntegerField(null=True, blank=True)
-    disk_bytes = models.BigIntegerField(null=True, blank=True)
-    gpus = models.BigIntegerField(null=True, blank=True)
+    everybody = models.BooleanField(
+        "default quota",
+        default=False,
+        editable=False,
+        help_text="Whether this is the default quota, which applies where a person has no limit of their own.",
+    )
+    deployments = models.BigIntegerField(
+        null=True,
+        blank=True,
+        help_text="The largest number of unfinished deployments. Empty: the default; -1: unlimited.",
+    )
+    cpu_centicores = models.BigIntegerField(
+        "CPU",
+        null=True,
+        blank=True,
+        help_text=(
+            "The most processor capacity at one time, in hundredths of a core. Empty: the default; -1: "
+            "unlimited."
+        ),
+    )
+    ram_bytes = models.BigIntegerField(
+        "memory",
+        null=True,
+        blank=True,
+        help_text="The most memory at one time, in bytes. Empty: the default; -1: unlimited.",
+    )
+    disk_bytes = models.BigIntegerField(
+        "disk",
+        null=True,
+        blank=True,
+        help_text="The most disk space at one time, in bytes. Empty: the default; -1: unlimited.",
+    )
+    gpus = models.BigIntegerField(
+        "GPUs",
+        null=True,
+        blank=True,
+        help_text="The largest number of GPUs at one time. Empty: the default; -1: unlimited.",
+    )
     running_time_s = models.BigIntegerField(
-        null=True, blank=True, help_text="The longest one deployment may run."
+        "running time",
+        null=True,
+        blank=True,
+        help_text="The longest time that one deployment may run, in seconds. Empty: the default; -1: unlimited.",
     )
-    updated_at = models.DateTimeField(auto_now=True)
+    updated_at = models.DateTimeField(auto_now=True, help_text="When the quota was last changed.")
 
     class Meta:
         constraints = [

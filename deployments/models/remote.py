@@ -20,46 +20,102 @@ class Part(Leased):
 
     State = PartState
 
-    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="parts")
-    site = models.CharField(max_length=160, help_text="DID of the site.")
-    epoch = models.PositiveIntegerField(help_text="The bidding round in which the site's job began.")
-    whole = models.BooleanField(default=False, help_text="The site runs a release that cannot change a part.")
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="parts",
+        help_text="The deployment of which a part runs on the other site.",
+    )
+    site = models.CharField(max_length=160, help_text="The DID of the site that runs the part.")
+    epoch = models.PositiveIntegerField(
+        "first bidding round", help_text="The bidding round in which the other site got the part."
+    )
+    whole = models.BooleanField(
+        "cannot be changed",
+        default=False,
+        help_text="Whether the other site runs an old release, which can only start and stop a part as a whole.",
+    )
     state = models.CharField(
         max_length=10,
         choices=[(choice.value, choice.value.title()) for choice in PartState],
         default=PartState.WANTED.value,
+        help_text="How far the other site has come with the part, from the request to the end.",
     )
-    generation = models.BigIntegerField(default=0, help_text="Counts the changes of what is wanted.")
+    generation = models.BigIntegerField(
+        default=0, help_text="A counter that increases with each change of the part's desired state."
+    )
     observed_generation = models.BigIntegerField(
-        default=0, help_text="The generation that the site has reached."
+        "confirmed generation",
+        default=0,
+        help_text="The latest generation of the desired state that the other site has confirmed.",
     )
     plan_generation = models.BigIntegerField(
-        default=0, help_text="While it equals `generation`, the site lacks at most the plan of the network."
+        "network plan generation",
+        default=0,
+        help_text="Equal to the generation while the only unconfirmed change is the plan of the private network.",
     )
-    refused_at = models.DateTimeField(null=True, blank=True, help_text="When it last did not keep a bid.")
-    problem = models.JSONField(default=dict, blank=True, help_text="Why it refused.")
-    trouble = models.CharField(max_length=500, blank=True, help_text="Why it could not be reached last.")
-    tries = models.PositiveIntegerField(default=0, help_text="In a row without an answer.")
+    refused_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When the other site last refused to reserve the resources that the site had bid.",
+    )
+    problem = models.JSONField(
+        "refusal", default=dict, blank=True, help_text="The other site's explanation of the last refusal."
+    )
+    trouble = models.CharField(
+        "last error", max_length=500, blank=True, help_text="Why the last request to the other site failed."
+    )
+    tries = models.PositiveIntegerField(
+        "failed requests", default=0, help_text="How many requests in a row the other site has not answered."
+    )
     sequence = models.BigIntegerField(
-        default=0, help_text="The number of the newest report that was accepted."
+        "last report number",
+        default=0,
+        help_text="The number of the newest report that was accepted from the other site. Older reports are ignored.",
     )
     next_at = models.DateTimeField(
-        default=timezone.now, db_index=True, help_text="When it is spoken with next."
+        "next contact at",
+        default=timezone.now,
+        db_index=True,
+        help_text="When this site next contacts the other site about the part.",
     )
-    heard_at = models.DateTimeField(default=timezone.now, help_text="When the site was heard of last.")
+    heard_at = models.DateTimeField(
+        "last heard at",
+        default=timezone.now,
+        help_text="When this site last heard from the other site about the part.",
+    )
     lost_at = models.DateTimeField(
-        null=True, blank=True, help_text="It counts as lost since then; empty while it is heard of."
+        "lost since",
+        null=True,
+        blank=True,
+        help_text="Since when the other site counts as lost. Empty while the other site responds.",
     )
-    left_at = models.DateTimeField(null=True, blank=True, help_text="The site said then that it shuts down.")
+    left_at = models.DateTimeField(
+        "shut down at", null=True, blank=True, help_text="When the other site announced a shutdown."
+    )
     offline_limit_s = models.FloatField(
-        null=True, blank=True, help_text="The site runs it for so long without this one; empty before 0.5."
+        "offline limit",
+        null=True,
+        blank=True,
+        help_text=(
+            "For how many seconds the other site keeps running the part while this site is offline. Empty "
+            "for releases before 0.5."
+        ),
     )
     slack = models.DurationField(
+        "extra lease time",
         default=timedelta,
-        help_text="Its leases are so much longer than usual, and so is the patience with it.",
+        help_text=(
+            "How much longer than usual the part's leases last. This site waits as much longer before "
+            "counting the other site as lost."
+        ),
     )
-    stop_asked_at = models.DateTimeField(null=True, blank=True, help_text="Its end is wanted since then.")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    stop_asked_at = models.DateTimeField(
+        "stop requested at", null=True, blank=True, help_text="When this site decided to end the part."
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the part was created."
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["deployment", "site"], name="one_part_a_site")]
@@ -93,45 +149,98 @@ class Job(models.Model):
     """
 
     deployment = models.OneToOneField(
-        "deployments.Deployment", primary_key=True, on_delete=models.CASCADE, related_name="job"
+        "deployments.Deployment",
+        primary_key=True,
+        on_delete=models.CASCADE,
+        related_name="job",
+        help_text="The local deployment that runs the work for the other site.",
     )
-    site = models.CharField(max_length=160, help_text="DID of the site that orchestrates it.")
+    site = models.CharField(
+        max_length=160, help_text="The DID of the site that owns the deployment (the orchestrator)."
+    )
     person_name = models.CharField(
+        "person's name",
         max_length=200,
         blank=True,
         default="",
-        help_text="The name of its person, if that site tells names.",
+        help_text="The name of the person who owns the work, if the other site shares names.",
     )
-    epoch = models.PositiveIntegerField(help_text="The orchestrator's round; an older one counts no more.")
+    epoch = models.PositiveIntegerField(
+        "bidding round",
+        help_text="The orchestrator's bidding round in which the job began. Messages about older rounds are ignored.",
+    )
     generation = models.BigIntegerField(
-        default=0, help_text="The wanted part's; 0 if the orchestrator's release sends none."
+        default=0,
+        help_text=(
+            "The number of the latest desired state that the orchestrator has sent. 0 if the orchestrator's "
+            "release sends none."
+        ),
     )
     committed_until = models.DateTimeField(
-        null=True, blank=True, help_text="It is let go of unless allocated."
+        "reserved until",
+        null=True,
+        blank=True,
+        help_text="When the reserved resources are released, unless the orchestrator has started the job.",
     )
     lease_s = models.FloatField(
+        "lease",
         default=0.0,
-        help_text="So long without its orchestrator its leased instances end; 0: never.",
+        help_text=(
+            "After how many seconds without contact to the orchestrator the job's leased instances are "
+            "stopped. 0: never."
+        ),
     )
     offline_limit_s = models.FloatField(
-        null=True, blank=True, help_text="It is paused after so long without its site; empty before 0.5."
+        "offline limit",
+        null=True,
+        blank=True,
+        help_text=(
+            "After how many seconds without contact to the orchestrator the job is paused. Empty for "
+            "releases before 0.5."
+        ),
     )
     budget_s = models.FloatField(
-        null=True, blank=True, help_text="Its share of its owner's budget lasts so long without its site."
+        "budgeted time",
+        null=True,
+        blank=True,
+        help_text="For how many seconds the owner's budget pays for the job without contact to the orchestrator.",
     )
-    lapsed = models.BooleanField(default=False, help_text="It has ended by itself: its lease was over.")
-    sequence = models.BigIntegerField(default=0, help_text="The number of the newest report.")
-    digest = models.CharField(max_length=64, blank=True, help_text="Digest of what the orchestrator knows.")
-    over = models.BooleanField(default=False, help_text="The orchestrator knows that it has ended.")
+    lapsed = models.BooleanField(
+        "lease expired", default=False, help_text="Whether the job was ended because the lease expired."
+    )
+    sequence = models.BigIntegerField(
+        "last report number", default=0, help_text="The number of the newest report to the orchestrator."
+    )
+    digest = models.CharField(
+        "reported state digest",
+        max_length=64,
+        blank=True,
+        help_text="The hash of the job's state as the orchestrator last received that state.",
+    )
+    over = models.BooleanField(
+        "end reported", default=False, help_text="Whether the orchestrator knows that the job has ended."
+    )
     confirmed_at = models.DateTimeField(
-        default=timezone.now, help_text="When the orchestrator said last that it wants this."
+        default=timezone.now, help_text="When the orchestrator last confirmed that the job is still wanted."
     )
-    tries = models.PositiveIntegerField(default=0, help_text="Reports in a row without an answer.")
-    trouble = models.CharField(max_length=500, blank=True)
+    tries = models.PositiveIntegerField(
+        "failed reports", default=0, help_text="How many reports in a row the orchestrator has not answered."
+    )
+    trouble = models.CharField(
+        "last error", max_length=500, blank=True, help_text="Why the last report to the orchestrator failed."
+    )
     plan_fault = models.CharField(
-        max_length=500, blank=True, help_text="Why the plan of its network is refused."
+        "network plan error",
+        max_length=500,
+        blank=True,
+        help_text="Why this site refused the plan of the job's private network.",
     )
-    next_at = models.DateTimeField(default=timezone.now, db_index=True, help_text="When it reports next.")
+    next_at = models.DateTimeField(
+        "next report at",
+        default=timezone.now,
+        db_index=True,
+        help_text="When this site next reports to the orchestrator.",
+    )
 
     class Meta:
         indexes = [models.Index(fields=["next_at"], condition=models.Q(over=False), name="job_open")]

@@ -12,11 +12,24 @@ class Sharing(Recorded):
     """A person's access to somebody else's deployment. Team access is stored in `Deployment.team`."""
 
     deployment = models.ForeignKey(
-        "deployments.Deployment", on_delete=models.CASCADE, related_name="sharings"
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="sharings",
+        help_text="The deployment that is shared.",
     )
-    identity = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="sharings")
+    identity = models.ForeignKey(
+        "capabilities.Identity",
+        on_delete=models.CASCADE,
+        related_name="sharings",
+        verbose_name="person",
+        help_text="The person with whom the deployment is shared.",
+    )
     level = models.CharField(
-        max_length=6, choices=[(level.value, level.words) for level in Level], default=Level.SEE
+        "access",
+        max_length=6,
+        choices=[(level.value, level.words) for level in Level],
+        default=Level.SEE,
+        help_text="The most that the person may do with the deployment.",
     )
 
     class Meta:

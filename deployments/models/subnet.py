@@ -17,15 +17,37 @@ class Subnet(models.Model):
     """
 
     deployment = models.OneToOneField(
-        "deployments.Deployment", primary_key=True, on_delete=models.CASCADE, related_name="subnet"
+        "deployments.Deployment",
+        primary_key=True,
+        on_delete=models.CASCADE,
+        related_name="subnet",
+        help_text="The deployment to which the private network belongs.",
     )
-    plan = models.JSONField(default=dict, blank=True, help_text="Empty while there are too few members.")
+    plan = models.JSONField(
+        default=dict,
+        blank=True,
+        help_text=(
+            "The members, keys and addresses of the network. Empty while the network has fewer than two "
+            "members."
+        ),
+    )
     reports = models.JSONField(
-        default=dict, blank=True, help_text="The last report of each member, by its id."
+        default=dict, blank=True, help_text="By member ID: the state that the member last reported."
     )
-    memory = models.JSONField(default=dict, blank=True, help_text="The facts that the next plan needs.")
+    memory = models.JSONField(
+        "planner state",
+        default=dict,
+        blank=True,
+        help_text=(
+            "The facts that the planner carries over from one plan to the next, such as former addresses "
+            "and outages."
+        ),
+    )
     troubles = models.JSONField(
-        default=dict, blank=True, help_text="Why machines are not in the network, by their peer ids."
+        "errors",
+        default=dict,
+        blank=True,
+        help_text="By peer ID: why that machine could not join the network.",
     )
 
     def __str__(self) -> str:
@@ -55,10 +77,19 @@ class Subnet(models.Model):
 class Router(models.Model):
     """A node of this site as a member of the network of a deployment or a job. The node leaves when the row is gone."""
 
-    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="routers")
-    node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="routers")
-    plan = models.JSONField(help_text="The plan that the node has to carry out.")
-    report = models.JSONField(null=True, blank=True, help_text="The state that the node has reported last.")
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="routers",
+        help_text="The deployment in whose private network the node takes part.",
+    )
+    node = models.ForeignKey(
+        Node, on_delete=models.CASCADE, related_name="routers", help_text="The node that runs the router."
+    )
+    plan = models.JSONField(help_text="The network configuration that the node has to apply.")
+    report = models.JSONField(
+        null=True, blank=True, help_text="The state of the router, as the node last reported."
+    )
     changed_at = models.DateTimeField(default=timezone.now, help_text="When the plan last changed.")
 
     class Meta:

@@ -17,29 +17,52 @@ from deployments.rules.states import UpdateState, build_enum_choices
 class Version(models.Model):
     """One submitted revision of an ensemble. It is immutable, so any process may cache it."""
 
-    id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
-    deployment = models.ForeignKey(
-        "deployments.Deployment", on_delete=models.CASCADE, related_name="versions"
+    id = models.UUIDField(
+        "ID", primary_key=True, default=uuid.uuid4, editable=False, help_text="The UUID of the version."
     )
-    number = models.PositiveIntegerField(help_text="Counts from 1 within its deployment.")
-    author = models.CharField(max_length=160, blank=True, help_text="DID of who asked for it.")
-    note = models.CharField(max_length=200, blank=True, help_text="The remark of its author.")
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="versions",
+        help_text="The deployment to which the version belongs.",
+    )
+    number = models.PositiveIntegerField(
+        help_text="The number of the version within the deployment, counted from 1."
+    )
+    author = models.CharField(
+        max_length=160, blank=True, help_text="The DID of the person or site that submitted the version."
+    )
+    note = models.CharField(max_length=200, blank=True, help_text="The author's comment on the version.")
     follows = models.PositiveIntegerField(
-        null=True, blank=True, help_text="The number of the last version that had been up when it was made."
+        "previous working version",
+        null=True,
+        blank=True,
+        help_text="The number of the last version that had run successfully when this version was submitted.",
     )
     restores = models.PositiveIntegerField(
-        null=True, blank=True, help_text="For a rollback: the number of the version that it brings back."
+        "restored version",
+        null=True,
+        blank=True,
+        help_text="For a rollback: the number of the version that is brought back.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the version was submitted."
+    )
     overrides = models.JSONField(
+        "overridden settings",
         null=True,
         blank=True,
         editable=False,
-        help_text="The file's values of the settings that options have overridden. Null before release 0.6.",
+        help_text=(
+            "The file's original values of the settings that command options have overridden. Empty for "
+            "rows from before release 0.6."
+        ),
     )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
-    source = models.TextField(blank=True, help_text="The YAML as submitted.")
-    ensemble = models.JSONField(help_text="The parsed ensemble (V1), with the digests of its files.")
+    source = models.TextField(blank=True, help_text="The YAML file as submitted.")
+    ensemble = models.JSONField(
+        help_text="The parsed ensemble (format V1), with the digests of the uploaded files."
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["deployment", "number"], name="version_number_once")]
@@ -55,48 +78,98 @@ class Version(models.Model):
 class Update(StatedReason):
     """A rollout of a version to a running deployment, or a move. `Deployment.update` is the one in progress."""
 
-    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="updates")
-    version = models.ForeignKey(Version, on_delete=models.DO_NOTHING, related_name="updates")
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="updates",
+        help_text="The deployment that is updated or moved.",
+    )
+    version = models.ForeignKey(
+        Version,
+        on_delete=models.DO_NOTHING,
+        related_name="updates",
+        help_text="The version that is rolled out.",
+    )
     previous = models.ForeignKey(
         Version,
         on_delete=models.DO_NOTHING,
         related_name="+",
-        help_text="The version to which it would go back.",
+        verbose_name="previous version",
+        help_text="The version to which the deployment returns if the update fails.",
     )
     state = models.CharField(
-        max_length=10, choices=build_enum_choices(UpdateState), default=UpdateState.ROLLING.value
+        max_length=10,
+        choices=build_enum_choices(UpdateState),
+        default=UpdateState.ROLLING.value,
+        help_text="Whether the update is in progress, paused or rolling back, or how the update ended.",
     )
-    round = models.PositiveIntegerField(help_text="The instances of later bidding rounds have to get ready.")
-    canary = models.PositiveIntegerField(default=0, help_text="It pauses after so many copies; 0: never.")
+    round = models.PositiveIntegerField(
+        "bidding round",
+        help_text=(
+            "The last bidding round before the update. Instances from later rounds must become ready for "
+            "the update to succeed."
+        ),
+    )
+    canary = models.PositiveIntegerField(
+        "canary replicas",
+        default=0,
+        help_text="After how many updated replicas the update pauses. 0: no pause.",
+    )
     anywhere = models.BooleanField(
-        default=False, help_text="The successors had no room where they ran, and may get another node."
+        "may change nodes",
+        default=False,
+        help_text="Whether the new instances may be placed on other nodes, because the current nodes lack capacity.",
     )
     origins = models.JSONField(
-        default=dict, blank=True, help_text="For a move: the id of the node that each ensemble node leaves."
+        default=dict,
+        blank=True,
+        help_text="For a move: by ensemble node, the ID of the node that is being left.",
     )
     target = models.CharField(
-        max_length=160, blank=True, help_text="The peer id to move to; empty: any other."
+        max_length=160,
+        blank=True,
+        help_text="For a move: the peer ID of the destination node. Empty: any other node.",
     )
-    by_notice = models.BooleanField(default=False, help_text="The owners of a machine have caused the move.")
+    by_notice = models.BooleanField(
+        "caused by the machine's owner",
+        default=False,
+        help_text="Whether the move was started because a machine's owner asked the work to leave, as in a drain.",
+    )
     from_copy = models.BooleanField(
+        "from copied results",
         default=False,
         db_default=False,
-        help_text="The move does not wait for an offline machine. Its job continues from the last copy of its results.",
+        help_text=(
+            "Whether the job continues from the last copy of the results, instead of waiting for an offline "
+            "machine."
+        ),
     )
-    refusal = models.TextField(blank=True, help_text="Why the volumes of the move cannot be copied.")
-    patience_s = models.FloatField(help_text="It fails after so long without progress.")
+    refusal = models.TextField(blank=True, help_text="Why the volumes cannot be copied for the move.")
+    patience_s = models.FloatField(
+        "progress timeout", help_text="After how many seconds without progress the update fails."
+    )
     failed = models.ForeignKey(
         "deployments.Allocation",
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="The instance that did not get ready. Its log may tell why.",
+        verbose_name="failed instance",
+        help_text="The instance that did not become ready, and whose log may show why.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    changed_at = models.DateTimeField(default=timezone.now, editable=False)
-    reason = models.TextField(blank=True, help_text="Why it waits, or goes back.")
-    reasons = models.JSONField(default=list, blank=True, help_text="Each failed check with its numbers.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the update began."
+    )
+    changed_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the update last changed state or made progress."
+    )
+    reason = models.TextField(blank=True, help_text="Why the update is waiting or rolling back.")
+    reasons = models.JSONField(
+        "failed checks",
+        default=list,
+        blank=True,
+        help_text="The placement checks that failed, each with the figures that were compared.",
+    )
 
     class Meta:
         ordering = ["created_at", "pk"]
@@ -110,24 +183,45 @@ class Hook(Recorded):
 
     not_recorded = ("digest", "repositories")
 
-    deployment = models.OneToOneField("deployments.Deployment", on_delete=models.CASCADE, related_name="+")
-    maker = models.ForeignKey(
-        Identity, on_delete=models.CASCADE, related_name="+", help_text="The person who got the address."
+    deployment = models.OneToOneField(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The deployment that a call of the webhook applies again.",
     )
-    digest = models.CharField(max_length=64, unique=True, editable=False, help_text="That of the secret.")
-    pull = models.BooleanField(default=True, help_text="It asks registries whether tags have moved.")
+    maker = models.ForeignKey(
+        Identity,
+        on_delete=models.CASCADE,
+        related_name="+",
+        verbose_name="created by",
+        help_text="The person who created the webhook, and with whose rights the webhook acts.",
+    )
+    digest = models.CharField(
+        max_length=64, unique=True, editable=False, help_text="The hash of the secret in the webhook's URL."
+    )
+    pull = models.BooleanField(
+        "pulls images",
+        default=True,
+        help_text="Whether a call checks the registries for newer images under the same tags.",
+    )
     workflow = models.CharField(
         max_length=100,
         blank=True,
         db_default="",
-        help_text="The only workflow that counts; empty: all, and pushes.",
+        help_text="The only CI workflow whose runs trigger an update. Empty: all workflows, and pushes.",
     )
     repositories = models.JSONField(
-        default=list, blank=True, help_text="The addresses for which it may use its maker's logins."
+        default=list,
+        blank=True,
+        help_text="The Git repositories for which the webhook may use the creator's credentials.",
     )
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the webhook was created."
+    )
     expires_at = models.DateTimeField(
-        null=True, blank=True, help_text="The end of the API token with which it was made."
+        null=True,
+        blank=True,
+        help_text="When the webhook expires, together with the API token that created the webhook. Empty: never.",
     )
 
     class Meta:
@@ -154,18 +248,45 @@ class HookCall(models.Model):
         IGNORED = "ignored"
         FAILED = "failed"
 
-    hook = models.ForeignKey(Hook, on_delete=models.CASCADE, related_name="calls")
-    at = models.DateTimeField(default=timezone.now, editable=False)
-    event = models.CharField(max_length=160, help_text="The sender and its cause, in words.")
-    delivery = models.CharField(max_length=64, blank=True, help_text="The sender's id, which a repeat keeps.")
-    remote_addr = models.CharField(max_length=64, blank=True)
-    state = models.CharField(max_length=10, choices=State.choices, default=State.WAITING)
-    due_at = models.DateTimeField(
-        null=True, blank=True, db_index=True, help_text="The time of its next try; empty when it is settled."
+    hook = models.ForeignKey(
+        Hook, on_delete=models.CASCADE, related_name="calls", help_text="The webhook that was called."
     )
-    tries = models.PositiveSmallIntegerField(default=0)
-    version = models.PositiveIntegerField(null=True, blank=True, help_text="The version that it has made.")
-    reason = models.TextField(blank=True)
+    at = models.DateTimeField(
+        "time", default=timezone.now, editable=False, help_text="When the request arrived."
+    )
+    event = models.CharField(max_length=160, help_text="The sender and the cause of the request, in words.")
+    delivery = models.CharField(
+        "delivery ID",
+        max_length=64,
+        blank=True,
+        help_text="The sender's ID for the request, by which repeated deliveries are recognized.",
+    )
+    remote_addr = models.CharField(
+        "remote address",
+        max_length=64,
+        blank=True,
+        help_text="The network address from which the request came.",
+    )
+    state = models.CharField(
+        max_length=10,
+        choices=State.choices,
+        default=State.WAITING,
+        help_text="Whether the call is waiting or being applied, or what the result was.",
+    )
+    due_at = models.DateTimeField(
+        "next try at",
+        null=True,
+        blank=True,
+        db_index=True,
+        help_text="When the call is next processed. Empty once the call has a result.",
+    )
+    tries = models.PositiveSmallIntegerField(
+        default=0, help_text="How often a worker has tried to apply the call."
+    )
+    version = models.PositiveIntegerField(
+        null=True, blank=True, help_text="The number of the version that the call created, if any."
+    )
+    reason = models.TextField(blank=True, help_text="Why the call was ignored, has failed or is waiting.")
 
     class Meta:
         ordering = ["-id"]

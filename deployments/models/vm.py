@@ -31,24 +31,46 @@ class VmImage(Recorded):
     # The audit log leaves out what is measured.
     not_recorded = ("state", "progress", "size_bytes")
 
-    name = models.CharField(max_length=63)
+    name = models.CharField(
+        max_length=63, help_text="The name by which ensemble files refer to the disk image."
+    )
     owner = models.ForeignKey(
         Identity,
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="The person who added it.",
+        help_text="The person who added the disk image.",
     )
-    url = models.CharField(max_length=2_000, blank=True, help_text="Empty for an uploaded file.")
-    checksum = models.CharField(max_length=140, blank=True, help_text="The checksum of the file at `url`.")
-    bundle = models.CharField(max_length=64, blank=True, help_text="The digest of the uploaded file.")
-    size_bytes = models.BigIntegerField(default=0)
-    state = models.CharField(max_length=8, choices=State.choices, default=State.HERE)
+    url = models.CharField(
+        "URL",
+        max_length=2_000,
+        blank=True,
+        help_text="The URL from which nodes download the disk image. Empty for an uploaded file.",
+    )
+    checksum = models.CharField(
+        max_length=140, blank=True, help_text="The expected checksum of the file at the URL."
+    )
+    bundle = models.CharField(
+        "upload digest",
+        max_length=64,
+        blank=True,
+        help_text="The digest of the uploaded file. Empty for a disk image that is downloaded.",
+    )
+    size_bytes = models.BigIntegerField("size", default=0, help_text="The size of the disk image, in bytes.")
+    state = models.CharField(
+        max_length=8,
+        choices=State.choices,
+        default=State.HERE,
+        help_text=(
+            "Whether the site's host node is downloading the disk image, has the file (here), or has failed "
+            "to get the file."
+        ),
+    )
     progress = models.CharField(
-        max_length=500, blank=True, help_text="The progress of the download, or why it failed."
+        max_length=500, blank=True, help_text="The progress of the download, or why the download failed."
     )
-    created_at = models.DateTimeField(default=timezone.now)
+    created_at = models.DateTimeField(default=timezone.now, help_text="When the disk image was added.")
 
     class Meta:
         verbose_name = "VM image"

@@ -20,38 +20,68 @@ class User(AbstractUser):  # type: ignore[django-manager-missing]
     not_recorded = ("last_login",)
 
     time_zone = models.CharField(
-        max_length=64, blank=True, default="", help_text="IANA name; empty means the browser's zone."
+        max_length=64,
+        blank=True,
+        default="",
+        help_text="The IANA time zone in which pages show times to this person. Empty: the browser's zone.",
     )
     machine_user = models.CharField(
         max_length=32,
         blank=True,
         default="",
-        help_text="A user of the machines; containers that mount folders of a machine run as this user.",
+        help_text="The Unix user as which this person's containers run when they mount folders of a machine.",
     )
 
 
 class LoginLink(models.Model):
     """A link that logs in once, printed by `./dms people login-link`. The row stores only its SHA-256."""
 
-    user = models.ForeignKey(User, on_delete=models.CASCADE, related_name="login_links")
-    digest = models.CharField(max_length=64, unique=True)
-    created_at = models.DateTimeField(auto_now_add=True)
-    expires_at = models.DateTimeField()
-    used_at = models.DateTimeField(null=True, blank=True)
+    user = models.ForeignKey(
+        User,
+        on_delete=models.CASCADE,
+        related_name="login_links",
+        help_text="The account that the link logs in to.",
+    )
+    digest = models.CharField(
+        max_length=64, unique=True, help_text="The SHA-256 hash of the secret in the link."
+    )
+    created_at = models.DateTimeField(auto_now_add=True, help_text="When the link was created.")
+    expires_at = models.DateTimeField(help_text="When the link stops working.")
+    used_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When somebody logged in with the link. Empty while the link is unused.",
+    )
 
     def __str__(self) -> str:
         return f"login link of {self.user} until {self.expires_at:%Y-%m-%d %H:%M}"
 
 
 class DeviceLogin(models.Model):
-    """The login of a command line: it waits, a person confirms it, and the command line's claim deletes it."""
+    """A pending login of a command line. A person confirms the code in a browser, and the command collects a token."""
 
-    code = models.CharField(max_length=9, unique=True)
-    challenge = models.CharField(max_length=64, db_index=True)
-    name = models.CharField(max_length=60, help_text="The name that the computer gave itself.")
-    address = models.CharField(max_length=64)
-    expires_at = models.DateTimeField()
-    sealed_token = models.BinaryField(null=True)
+    code = models.CharField(
+        max_length=9,
+        unique=True,
+        help_text="The short code that the command prints and the person confirms in the browser.",
+    )
+    challenge = models.CharField(
+        max_length=64,
+        db_index=True,
+        help_text="The SHA-256 hash of a secret with which the command line later collects the API token.",
+    )
+    name = models.CharField(
+        "computer name", max_length=60, help_text="The name that the requesting computer has sent."
+    )
+    address = models.CharField(
+        "IP address", max_length=64, help_text="The IP address from which the login was requested."
+    )
+    expires_at = models.DateTimeField(help_text="When the login request is discarded.")
+    sealed_token = models.BinaryField(
+        "encrypted token",
+        null=True,
+        help_text="The new API token, encrypted. Empty until a person has confirmed the code.",
+    )
 
     def __str__(self) -> str:
         return f"login of {self.name} until {self.expires_at:%Y-%m-%d %H:%M}"
@@ -62,19 +92,51 @@ class PersonInvitation(Recorded):
 
     not_recorded = ("digest",)
 
-    digest = models.CharField(max_length=64, unique=True)
-    role = models.ForeignKey("capabilities.Role", on_delete=models.CASCADE, related_name="+")
+    digest = models.CharField(
+        max_length=64, unique=True, help_text="The SHA-256 hash of the secret in the invitation link."
+    )
+    role = models.ForeignKey(
+        "capabilities.Role",
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The role that the new account gets.",
+    )
     team = models.ForeignKey(
-        "capabilities.Team", null=True, blank=True, on_delete=models.CASCADE, related_name="+"
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The team that the new account joins, if any.",
     )
-    name = models.CharField(max_length=150, blank=True, help_text="A name to begin with.")
+    name = models.CharField(
+        "suggested name",
+        max_length=150,
+        blank=True,
+        help_text="The user name that the sign-up form suggests.",
+    )
     created_by = models.ForeignKey(
-        "capabilities.Identity", null=True, on_delete=models.CASCADE, related_name="+"
+        "capabilities.Identity",
+        null=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The person who created the invitation.",
     )
-    created_at = models.DateTimeField(auto_now_add=True)
-    expires_at = models.DateTimeField()
-    used_at = models.DateTimeField(null=True, blank=True)
-    used_by = models.ForeignKey(User, null=True, blank=True, on_delete=models.SET_NULL, related_name="+")
+    created_at = models.DateTimeField(auto_now_add=True, help_text="When the invitation was created.")
+    expires_at = models.DateTimeField(help_text="When the invitation link stops working.")
+    used_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When an account was created with the invitation. Empty while the invitation is unused.",
+    )
+    used_by = models.ForeignKey(
+        User,
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The account that was created with the invitation.",
+    )
 
     def __str__(self) -> str:
         return (
@@ -89,18 +151,37 @@ class ApiToken(AbstractAuthToken):  # type: ignore[misc]
     not_recorded = ("digest",)
     recorded_key = "token_key"  # the primary key is the digest
 
-    user = models.ForeignKey(User, on_delete=models.CASCADE, related_name="auth_token_set")
-    name = models.CharField(max_length=64, blank=True, help_text="The purpose of the token.")
+    user = models.ForeignKey(
+        User,
+        on_delete=models.CASCADE,
+        related_name="auth_token_set",
+        help_text="The person on whose behalf the token acts.",
+    )
+    name = models.CharField(
+        max_length=64, blank=True, help_text="A name that reminds the owner what the token is for."
+    )
     capabilities = models.JSONField(
-        default=list, blank=True, help_text="Paths that it is for; none: all that its owner may do."
+        default=list,
+        blank=True,
+        help_text="The capability paths to which the token is limited. Empty: everything that the owner may do.",
     )
     deployment = models.CharField(
-        max_length=64, blank=True, help_text="Id of the only deployment that it is for."
+        max_length=64,
+        blank=True,
+        help_text="The ID of the only deployment on which the token may act. Empty: no such limit.",
     )
     made_with = models.CharField(
-        max_length=64, blank=True, editable=False, help_text="Key of the API token with which it was created."
+        "created with token",
+        max_length=64,
+        blank=True,
+        editable=False,
+        help_text="The key of the API token with which this token was created, if any.",
     )
-    revoked_at = models.DateTimeField(null=True, blank=True)
+    revoked_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="When the token was revoked. Empty if the token has not been revoked.",
+    )
 
     objects = AuthTokenManager.from_queryset(RecordedRows)()
 

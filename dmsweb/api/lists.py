@@ -19,6 +19,7 @@ from rest_framework.pagination import LimitOffsetPagination
 from rest_framework.request import Request
 from rest_framework.response import Response
 
+from capabilities.choice_field import OpenChoiceField
 from capabilities.paging import load_page_rows
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import parse_time_or_span
@@ -89,6 +90,8 @@ class Filters(FilterSet):  # type: ignore[misc]
         """Compare a relation with a plain key. The library's choice of rows would name those of other people, too."""
         if field.attname == "allocation_id" and lookup_type == "exact":
             return AllocationFilter, {}
+        if isinstance(field, OpenChoiceField):
+            field = field.copy_without_choices()
         return super().filter_for_lookup(field.target_field if field.is_relation else field, lookup_type)
 
 

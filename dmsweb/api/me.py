@@ -33,6 +33,7 @@ from node.pages.rest_actions import (
     read_idempotency_key,
     read_json_body,
 )
+from node.pages.rest_fields import OpenChoicesSerializer
 
 NEW = "/dms/token/new"
 
@@ -126,7 +127,7 @@ class ApiTokenViewSet(BehaviorViewSet, mixins.ListModelMixin):
         return Response(body | {"expiry": created.get("ExpiresAt")}, status=201)
 
 
-class GrantSerializer(serializers.ModelSerializer[Token]):
+class GrantSerializer(OpenChoicesSerializer[Token]):
     """A capability token that this site has issued."""
 
     owner = serializers.CharField(source="owner.name", read_only=True)

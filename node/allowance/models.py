@@ -12,17 +12,37 @@ from node.allowance.rules import EVERYBODY, describe_allowance, parse_allowance_
 
 
 class Allowance(Recorded):
-    """An allowance of a node for a person, for the members of a team, or for everybody.
+    """A permission to use a risky container option on a node: for a person, a team, or everybody.
 
     A row without a person and a team is for everybody who may deploy, including other sites.
     """
 
-    node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="allowed")
-    allowance = models.CharField(max_length=600, help_text="Such as privileged, or host_paths /srv/media:ro.")
-    person = models.ForeignKey(
-        Identity, null=True, blank=True, on_delete=models.CASCADE, related_name="allowances"
+    node = models.ForeignKey(
+        "node.Node",
+        on_delete=models.CASCADE,
+        related_name="allowed",
+        help_text="The node on which the option is allowed.",
     )
-    team = models.ForeignKey(Team, null=True, blank=True, on_delete=models.CASCADE, related_name="allowances")
+    allowance = models.CharField(
+        max_length=600,
+        help_text="The container option that is allowed, such as privileged, or host_paths /srv/media:ro.",
+    )
+    person = models.ForeignKey(
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="allowances",
+        help_text="The person who may use the option. Without a person and a team, everybody may.",
+    )
+    team = models.ForeignKey(
+        Team,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="allowances",
+        help_text="The team whose members may use the option. Without a person and a team, everybody may.",
+    )
     given_by = models.ForeignKey(
         Identity,
         null=True,
@@ -30,9 +50,11 @@ class Allowance(Recorded):
         editable=False,
         on_delete=models.SET_NULL,
         related_name="+",
-        help_text="Empty: it was allowed before that was noted.",
+        help_text="The person who gave the allowance. Empty for allowances of releases that did not record this.",
     )
-    given_at = models.DateTimeField(default=timezone.now, editable=False)
+    given_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the allowance was given."
+    )
 
     class Meta:
         ordering = ["allowance", "pk"]

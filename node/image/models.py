@@ -38,41 +38,100 @@ class Image(Recorded):
         "progress",
     )
 
-    node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="images")
-    image_id = models.CharField(max_length=96, blank=True, help_text="The engine's id; empty before a pull.")
-    wanted = models.CharField(max_length=512, blank=True, help_text="The name to pull; empty afterwards.")
-    state = models.CharField(max_length=8, choices=State.choices, default=State.HERE)
-    names = models.JSONField(default=list, blank=True, help_text="The names that the engine knows.")
-    label = models.CharField(max_length=512, blank=True, help_text="The first name, for sorting.")
-    brought = models.BooleanField(default=False, help_text="This site has pulled it, and may delete it.")
+    node = models.ForeignKey(
+        "node.Node",
+        on_delete=models.CASCADE,
+        related_name="images",
+        help_text="The node whose container engine stores the image.",
+    )
+    image_id = models.CharField(
+        "image ID",
+        max_length=96,
+        blank=True,
+        help_text="The container engine's ID of the image. Empty until the image is pulled.",
+    )
+    wanted = models.CharField(
+        "name to pull",
+        max_length=512,
+        blank=True,
+        help_text="The image name that the node has to pull. Empty once the pull has succeeded.",
+    )
+    state = models.CharField(
+        max_length=8,
+        choices=State.choices,
+        default=State.HERE,
+        help_text="Whether the image is being pulled, is stored on the node (here), or could not be pulled.",
+    )
+    names = models.JSONField(
+        default=list,
+        blank=True,
+        help_text="The names and tags under which the container engine lists the image.",
+    )
+    label = models.CharField(
+        "first name",
+        max_length=512,
+        blank=True,
+        help_text="The first of the image's names, by which lists are sorted.",
+    )
+    brought = models.BooleanField(
+        "pulled by this site",
+        default=False,
+        help_text="Whether this site pulled the image. The site only deletes images that the site pulled.",
+    )
     owner = models.ForeignKey(
         Identity,
         on_delete=models.SET_NULL,
         related_name="+",
         null=True,
         blank=True,
-        help_text="The person for whom the site pulled it first.",
+        help_text="The person for whom the site first pulled the image.",
     )
     pulled_for = models.CharField(
         max_length=64,
         blank=True,
-        help_text="Id of the deployment for which the site pulled it. Whom that is shared with decides about rights.",
+        help_text=(
+            "The ID of the deployment for which the image was pulled. The sharing of that deployment "
+            "decides who else has access to the image."
+        ),
     )
-    size_bytes = models.BigIntegerField(default=0, help_text="With the layers that other images share.")
+    size_bytes = models.BigIntegerField(
+        "size",
+        default=0,
+        help_text="The size of the image in bytes, including layers that other images share.",
+    )
     counted_bytes = models.BigIntegerField(
-        default=0, help_text="The size that the ledger counts: shared layers count for one image only."
+        "counted size",
+        default=0,
+        help_text="The bytes that count against the node's offered disk. A shared layer counts for one image only.",
     )
-    busy = models.BooleanField(default=False, help_text="A container or an allocation uses it.")
+    busy = models.BooleanField(
+        "in use", default=False, help_text="Whether a container or an allocation uses the image."
+    )
     containers = models.JSONField(
-        default=list, blank=True, help_text="Names of containers that use it and that the node did not start."
+        "external containers",
+        default=list,
+        blank=True,
+        help_text="The names of the containers that use the image and that dmsweb did not start.",
     )
     progress = models.CharField(
-        max_length=500, blank=True, help_text="The progress of a pull, or why it failed."
+        max_length=500, blank=True, help_text="The progress of the pull, or why the pull failed."
     )
-    created_at = models.DateTimeField(default=timezone.now, help_text="When the site pulled or found it.")
-    used_at = models.DateTimeField(default=timezone.now, help_text="When a container last used it.")
-    seen_at = models.DateTimeField(default=timezone.now, help_text="The last sign of life of a pull.")
-    delete_wanted = models.BooleanField(default=False)
+    created_at = models.DateTimeField(
+        default=timezone.now, help_text="When the site pulled or first found the image."
+    )
+    used_at = models.DateTimeField(
+        "last used at", default=timezone.now, help_text="When a container last used the image."
+    )
+    seen_at = models.DateTimeField(
+        "pull last active at",
+        default=timezone.now,
+        help_text="When the worker that pulls the image last showed activity.",
+    )
+    delete_wanted = models.BooleanField(
+        "deletion requested",
+        default=False,
+        help_text="Whether somebody has asked the node to delete the image.",
+    )
 
     # No column: the query for what a person may see adds the name of the team with which the image is shared.
     team: str | None = None

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from django.db.models import Model
 from rest_framework import serializers, viewsets
 
+from capabilities.choice_field import OpenChoiceField
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.message import Message
 from node.pages.rules.states import get_state_label
@@ -18,6 +19,16 @@ STATE_HELP: Final = (
     "The word that pages show, such as Waiting. It is for people, and a release may change it."
 )
 Row = TypeVar("Row", bound=Model)
+
+
+class OpenChoicesSerializer(serializers.ModelSerializer[Row]):
+    """A model serializer that presents each `OpenChoiceField` as plain text, where DRF would declare an enum."""
+
+    def build_standard_field(self, field_name: str, model_field: Any) -> Any:
+        """Return the class and the arguments of the serializer field for a column."""
+        if isinstance(model_field, OpenChoiceField):
+            model_field = model_field.copy_without_choices()
+        return super().build_standard_field(field_name, model_field)
 
 
 class StateField(serializers.CharField):

@@ -16,7 +16,7 @@ from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
 
 
 class Peer(Recorded):
-    """A site this one knows: it was invited, it invited us, or it said hello and was allowed to."""
+    """Another site that this site knows: through an invitation in either direction, or an authorized hello message."""
 
     not_recorded = (
         "record",
@@ -44,12 +44,29 @@ class Peer(Recorded):
         HELLO = "hello"
 
     # From the peer's own signed record.
-    did = models.CharField(max_length=160, unique=True, help_text="did:key of the site's node.")
-    name = models.CharField(max_length=64, blank=True, help_text="The name that it gives itself.")
-    addresses = models.JSONField(default=list, blank=True, help_text="Where it can be reached, as it says.")
-    record = models.JSONField(null=True, blank=True, editable=False, help_text="Its signed address record.")
+    did = models.CharField(
+        "DID",
+        max_length=160,
+        unique=True,
+        help_text="The decentralized identifier (did:key) of the other site.",
+    )
+    name = models.CharField(max_length=64, blank=True, help_text="The name that the other site has chosen.")
+    addresses = models.JSONField(
+        default=list, blank=True, help_text="The addresses at which the other site claims to be reachable."
+    )
+    record = models.JSONField(
+        "address record",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The other site's signed record of name and addresses.",
+    )
     version = models.CharField(
-        max_length=32, blank=True, editable=False, help_text="The release of its software."
+        "release",
+        max_length=32,
+        blank=True,
+        editable=False,
+        help_text="The dmsweb release that the other site runs.",
     )
     # From the peer's signed hello.
     endpoint_key = models.CharField(
@@ -57,44 +74,112 @@ class Peer(Recorded):
         blank=True,
         editable=False,
         db_index=True,
-        help_text="The public key of the site's iroh endpoint; empty if the site has none.",
+        help_text="The public key of the other site's iroh endpoint. Empty for a site without one.",
     )
     endpoint_address = models.TextField(
-        blank=True, editable=False, help_text="The key of that endpoint, with its relay and its IP addresses."
+        blank=True,
+        editable=False,
+        help_text="The key of the other site's iroh endpoint, with the endpoint's relay and IP addresses.",
     )
     # From the invitation.
-    via = models.CharField(max_length=8, choices=Via.choices)
-    since = models.DateTimeField(default=timezone.now, editable=False)
+    via = models.CharField(
+        "known through",
+        max_length=8,
+        choices=Via.choices,
+        help_text=(
+            "How the sites met: this site invited the other, joined by the other's invitation, or received "
+            "a hello message."
+        ),
+    )
+    since = models.DateTimeField(
+        "known since",
+        default=timezone.now,
+        editable=False,
+        help_text="When this site first stored the other site.",
+    )
     # Set by people.
-    blocked_at = models.DateTimeField(null=True, blank=True, editable=False)
-    blocked_reason = models.CharField(max_length=200, blank=True, editable=False)
-    gets_names = models.BooleanField(
-        default=False, editable=False, help_text="It is told the names of the people whose work it runs."
-    )
-    # Measured.
-    used_address = models.CharField(max_length=500, blank=True, editable=False, help_text="Worked last.")
-    answered_as = models.CharField(
-        max_length=255, blank=True, editable=False, help_text="The host that was dialled for its last answer."
-    )
-    answered_from = models.CharField(
-        max_length=45, blank=True, editable=False, help_text="The IP address from which that answer came."
-    )
-    last_seen_at = models.DateTimeField(null=True, blank=True, editable=False)
-    last_error = models.CharField(max_length=500, blank=True, editable=False)
-    last_error_at = models.DateTimeField(null=True, blank=True, editable=False)
-    left_at = models.DateTimeField(
+    blocked_at = models.DateTimeField(
         null=True,
         blank=True,
         editable=False,
-        help_text="When the site said goodbye, if it has been silent since.",
+        help_text="When an operator blocked the other site. Empty while the site is not blocked.",
     )
-    rtt_ms = models.FloatField(null=True, blank=True, editable=False)
-    greeted_at = models.DateTimeField(null=True, blank=True, editable=False, help_text="Our last hello.")
+    blocked_reason = models.CharField(
+        max_length=200, blank=True, editable=False, help_text="Why the operator blocked the other site."
+    )
+    gets_names = models.BooleanField(
+        "receives people's names",
+        default=False,
+        editable=False,
+        help_text="Whether the other site is told the names of the people whose work runs there.",
+    )
+    # Measured.
+    used_address = models.CharField(
+        "last working address",
+        max_length=500,
+        blank=True,
+        editable=False,
+        help_text="The address at which the other site last answered.",
+    )
+    answered_as = models.CharField(
+        "last dialled host",
+        max_length=255,
+        blank=True,
+        editable=False,
+        help_text="The host name that this site dialled when the other site last answered.",
+    )
+    answered_from = models.CharField(
+        "last IP address",
+        max_length=45,
+        blank=True,
+        editable=False,
+        help_text="The IP address from which the other site last answered.",
+    )
+    last_seen_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When this site last heard from the other site."
+    )
+    last_error = models.CharField(
+        max_length=500,
+        blank=True,
+        editable=False,
+        help_text="Why the last failed request to the other site failed.",
+    )
+    last_error_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When a request to the other site last failed."
+    )
+    left_at = models.DateTimeField(
+        "shut down at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When the other site announced a shutdown. Emptied when that site is heard from again.",
+    )
+    rtt_ms = models.FloatField(
+        "round-trip time",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The last measured round-trip time to the other site, in milliseconds.",
+    )
+    greeted_at = models.DateTimeField(
+        "last hello at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When this site last sent a hello message to the other site.",
+    )
     clock_offset_ms = models.BigIntegerField(
-        null=True, blank=True, editable=False, help_text="Its clock less ours, at the last hello."
+        "clock offset",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="How many milliseconds the other site's clock was ahead of this site's at the last hello message.",
     )
     revocations_seen = models.BigIntegerField(
-        default=0, editable=False, help_text="Up to where its revocations are known here."
+        "revocation cursor",
+        default=0,
+        editable=False,
+        help_text="The position up to which this site has fetched the other site's list of revoked tokens.",
     )
 
     class Meta:
@@ -149,14 +234,17 @@ class Peer(Recorded):
 
 
 class ShownToken(models.Model):
-    """A delegation that somebody else issued, and that its holder has sent with a message."""
+    """A UCAN token from another issuer, which its holder has presented in a message to this site."""
 
-    subject = models.CharField(max_length=160, help_text="DID of the holder.")
-    digest = models.CharField(max_length=64)
-    text = models.TextField(help_text="The token as JSON.")
-    expires_at = models.DateTimeField(db_index=True)
+    subject = models.CharField(max_length=160, help_text="The DID of the token's holder.")
+    digest = models.CharField(
+        max_length=64, help_text="The hash of the token, by which duplicates are recognized."
+    )
+    text = models.TextField("token", help_text="The signed token as JSON.")
+    expires_at = models.DateTimeField(db_index=True, help_text="When the token expires.")
 
     class Meta:
+        verbose_name = "presented token"
         constraints = [models.UniqueConstraint(fields=["subject", "digest"], name="shown_token_once")]
 
     def __str__(self) -> str:
@@ -176,11 +264,27 @@ class PeerEvent(StatedEvent):
         BLOCKED = "blocked", "blocked"
         UNBLOCKED = "unblocked", "unblocked"
 
-    peer = models.ForeignKey(Peer, on_delete=models.CASCADE, related_name="events")
-    at = models.DateTimeField(default=timezone.now, editable=False)
-    kind = models.CharField(max_length=9, choices=Kind.choices)
-    rtt_ms = models.FloatField(null=True, blank=True, help_text="How long our hello took.")
-    text = models.CharField(max_length=500, blank=True)
+    peer = models.ForeignKey(
+        Peer,
+        on_delete=models.CASCADE,
+        related_name="events",
+        help_text="The other site that the event concerns.",
+    )
+    at = models.DateTimeField(
+        "time", default=timezone.now, editable=False, help_text="When the event happened."
+    )
+    kind = models.CharField(
+        max_length=9,
+        choices=Kind.choices,
+        help_text="The type of the event, such as a hello message or a failed request.",
+    )
+    rtt_ms = models.FloatField(
+        "round-trip time",
+        null=True,
+        blank=True,
+        help_text="For a hello message from this site: the time until the answer, in milliseconds.",
+    )
+    text = models.CharField(max_length=500, blank=True, help_text="The details of the event, as a sentence.")
 
     class Meta:
         ordering = ["-at", "-pk"]
@@ -209,19 +313,50 @@ class Outgoing(models.Model):
         WAITING = "waiting"
         UNDELIVERED = "undelivered"
 
-    peer = models.ForeignKey(Peer, on_delete=models.CASCADE, related_name="outgoing")
-    key = models.CharField(max_length=300, help_text="The identity of the message, so that it is kept once.")
-    behavior = models.CharField(max_length=255)
-    payload = models.JSONField()
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    expires_at = models.DateTimeField()
-    attempts = models.PositiveIntegerField(default=0)
-    next_try_at = models.DateTimeField(default=timezone.now, db_index=True)
-    last_error = models.CharField(max_length=500, blank=True)
-    state = models.CharField(max_length=11, choices=State.choices, default=State.WAITING, db_index=True)
-    ended_at = models.DateTimeField(null=True, blank=True, editable=False, help_text="When it was given up.")
+    peer = models.ForeignKey(
+        Peer,
+        on_delete=models.CASCADE,
+        related_name="outgoing",
+        help_text="The site to which the message is sent.",
+    )
+    key = models.CharField(
+        "deduplication key",
+        max_length=300,
+        help_text="Identifies the message, so that the same message is queued only once.",
+    )
+    behavior = models.CharField(
+        max_length=255,
+        help_text="The path of the behavior (operation) that the message calls on the other site.",
+    )
+    payload = models.JSONField(help_text="The body of the message.")
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the message was queued."
+    )
+    expires_at = models.DateTimeField(help_text="When this site stops trying to deliver the message.")
+    attempts = models.PositiveIntegerField(
+        default=0, help_text="How often this site has tried to deliver the message."
+    )
+    next_try_at = models.DateTimeField(
+        default=timezone.now, db_index=True, help_text="When this site next tries to deliver the message."
+    )
+    last_error = models.CharField(max_length=500, blank=True, help_text="Why the last try failed.")
+    state = models.CharField(
+        max_length=11,
+        choices=State.choices,
+        default=State.WAITING,
+        db_index=True,
+        help_text="Whether this site still tries to deliver the message (waiting) or has given up (undelivered).",
+    )
+    ended_at = models.DateTimeField(
+        "given up at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When this site gave up delivering the message.",
+    )
 
     class Meta:
+        verbose_name = "outgoing message"
         verbose_name_plural = "outgoing messages"
         constraints = [models.UniqueConstraint(fields=["peer", "key"], name="outgoing_once")]
 
@@ -239,25 +374,63 @@ class Invitation(Recorded):
     not_recorded = ("granted",)
 
     did = models.CharField(
-        max_length=160, unique=True, editable=False, help_text="The DID of the key in the link."
+        "DID",
+        max_length=160,
+        unique=True,
+        editable=False,
+        help_text="The DID of the key in the invitation link.",
     )
-    note = models.CharField(max_length=100, blank=True, help_text="The site or person that it is for.")
+    note = models.CharField(
+        max_length=100, blank=True, help_text="For which site or person the invitation is meant."
+    )
     admits_host = models.BooleanField(
         default=False,
         db_default=False,
         editable=False,
         help_text="Whether the invited machine becomes a host of this site, and so gets the site's keys.",
     )
-    offers = models.JSONField(default=list, help_text="The behaviors that the joining site may call here.")
-    asks = models.JSONField(default=list, help_text="The behaviors that this site may call there.")
-    created_by = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="invitations")
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
-    expires_at = models.DateTimeField(db_index=True)
-    member_until = models.DateTimeField(help_text="When what it grants ends.")
-    used_at = models.DateTimeField(null=True, blank=True, editable=False)
-    used_by = models.CharField(max_length=160, blank=True, editable=False, help_text="DID of who joined.")
-    granted = models.JSONField(null=True, blank=True, editable=False, help_text="The token it was given.")
-    ended_at = models.DateTimeField(null=True, blank=True, editable=False, help_text="Taken back.")
+    offers = models.JSONField(
+        "rights offered",
+        default=list,
+        help_text="The paths of the behaviors (operations) that the joining site may call on this site.",
+    )
+    asks = models.JSONField(
+        "rights requested",
+        default=list,
+        help_text="The paths of the behaviors (operations) that this site may call on the joining site.",
+    )
+    created_by = models.ForeignKey(
+        Identity,
+        on_delete=models.PROTECT,
+        related_name="invitations",
+        help_text="The person who created the invitation.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the invitation was created."
+    )
+    expires_at = models.DateTimeField(db_index=True, help_text="When the invitation link stops working.")
+    member_until = models.DateTimeField(
+        "rights end at", help_text="When the rights that the invitation grants expire."
+    )
+    used_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When a site joined with the invitation. Empty while the invitation is unused.",
+    )
+    used_by = models.CharField(
+        max_length=160, blank=True, editable=False, help_text="The DID of the site that joined."
+    )
+    granted = models.JSONField(
+        "granted token",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The UCAN token that the joining site received.",
+    )
+    ended_at = models.DateTimeField(
+        "withdrawn at", null=True, blank=True, editable=False, help_text="When the invitation was withdrawn."
+    )
 
     class Meta:
         ordering = ["-created_at"]
@@ -291,14 +464,48 @@ class NetworkHost(models.Model):
 
     ONE: ClassVar[int] = 1
 
-    id = models.PositiveSmallIntegerField(primary_key=True, default=1, editable=False)
-    holder = models.CharField(max_length=300, blank=True, editable=False, help_text="Machine and home.")
-    pid = models.IntegerField(default=0, editable=False)
-    beat_at = models.DateTimeField(null=True, blank=True, editable=False, help_text="Its last sign of life.")
-    since = models.DateTimeField(null=True, blank=True, editable=False)
-    state = models.CharField(max_length=6, choices=State.choices, default=State.DOWN, editable=False)
-    detail = models.CharField(max_length=500, blank=True, editable=False, help_text="Why it is not up.")
-    addresses = models.JSONField(default=list, blank=True, editable=False, help_text="Where it listens.")
+    id = models.PositiveSmallIntegerField(
+        "ID",
+        primary_key=True,
+        default=1,
+        editable=False,
+        help_text="Always 1, because a site has one libp2p host.",
+    )
+    holder = models.CharField(
+        max_length=300,
+        blank=True,
+        editable=False,
+        help_text="The machine and the home folder of the process that runs the libp2p host.",
+    )
+    pid = models.IntegerField(
+        "process ID", default=0, editable=False, help_text="The ID of the process that runs the libp2p host."
+    )
+    beat_at = models.DateTimeField(
+        "last heartbeat at",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When the process last reported to be alive.",
+    )
+    since = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When the current process took over the libp2p host."
+    )
+    state = models.CharField(
+        max_length=6,
+        choices=State.choices,
+        default=State.DOWN,
+        editable=False,
+        help_text="Whether the libp2p host is down, is up, or has failed.",
+    )
+    detail = models.CharField(
+        max_length=500, blank=True, editable=False, help_text="Why the libp2p host is not up."
+    )
+    addresses = models.JSONField(
+        default=list, blank=True, editable=False, help_text="The addresses on which the libp2p host listens."
+    )
+
+    class Meta:
+        verbose_name = "libp2p host"
 
     def __str__(self) -> str:
         return f"libp2p host ({self.state})"

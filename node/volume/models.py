@@ -37,74 +37,140 @@ class Volume(Recorded):
         "deployment_key",
     )
 
-    node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="volumes")
+    node = models.ForeignKey(
+        "node.Node",
+        on_delete=models.CASCADE,
+        related_name="volumes",
+        help_text="The node that stores the volume.",
+    )
     owner = models.ForeignKey(
         Identity,
         on_delete=models.PROTECT,
         related_name="volumes",
         null=True,
         blank=True,
-        help_text="Empty for a folder whose owner this site does not know any more.",
+        help_text="The owner of the volume. Empty for a folder whose owner this site no longer knows.",
     )
     last_allocation = models.CharField(
         max_length=255,
         blank=True,
-        help_text="Id of the allocation that mounted it last. Whom its deployment is shared with decides about rights.",
+        help_text=(
+            "The ID of the allocation that last mounted the volume. The sharing of that allocation's "
+            "deployment decides who else has access to the volume."
+        ),
     )
-    folder = models.CharField(max_length=64, help_text="The folder of the owner's volumes.")
-    name = models.CharField(max_length=128)
+    folder = models.CharField(
+        "owner's folder",
+        max_length=64,
+        help_text="The name of the folder in which the node keeps the volumes of this owner.",
+    )
+    name = models.CharField(
+        max_length=128, help_text="The name of the volume, unique among the owner's volumes on the node."
+    )
     deployment_name = models.CharField(
-        max_length=200, blank=True, help_text="An unnamed volume belongs to the deployments of this name."
+        max_length=200,
+        blank=True,
+        help_text="For an unnamed volume: the name of the deployments to which the volume belongs.",
     )
     allocation_name = models.CharField(
-        max_length=255, blank=True, help_text="The allocation that declares an unnamed volume."
+        max_length=255,
+        blank=True,
+        help_text="For an unnamed volume: the name of the allocation that declares the volume.",
     )
-    destination = models.TextField(blank=True, help_text="The path at which an unnamed volume is declared.")
+    destination = models.TextField(
+        "mount path",
+        blank=True,
+        help_text="For an unnamed volume: the path in the container at which the volume is mounted.",
+    )
     deployment_key = models.CharField(
+        "deployment ID",
         max_length=64,
         blank=True,
-        help_text="The id of the deployment that had an unnamed volume last.",
+        help_text="For an unnamed volume: the ID of the deployment that last used the volume.",
     )
-    used_bytes = models.BigIntegerField(default=0, help_text="The size of its files, as last measured.")
+    used_bytes = models.BigIntegerField(
+        "size", default=0, help_text="The size of the volume's files in bytes, as last measured."
+    )
     settled_bytes = models.BigIntegerField(
-        default=0, help_text="The part of it that no running job is charged with."
+        "settled size",
+        default=0,
+        help_text="The bytes of the volume that do not count against the disk reservation of a running allocation.",
     )
     charges = models.JSONField(
-        default=dict, blank=True, help_text="Bytes by allocation that may write it now."
+        "size by writer",
+        default=dict,
+        blank=True,
+        help_text=(
+            "For each running allocation that may write to the volume: the bytes that count against that "
+            "allocation's disk reservation."
+        ),
     )
     measured_at = models.DateTimeField(
-        null=True, blank=True, help_text="Empty: what is found next is nobody's writing."
+        null=True,
+        blank=True,
+        help_text="When the size was last measured. If empty, the next measurement counts against no allocation.",
     )
     mounted_at = models.DateTimeField(
-        null=True, blank=True, help_text="When a job that mounts it began last."
+        "last mounted at",
+        null=True,
+        blank=True,
+        help_text="When an allocation that mounts the volume last started.",
     )
     missing_at = models.DateTimeField(
+        "missing since",
         null=True,
         blank=True,
-        help_text="Its files are gone since then. Nothing mounts it until they are back.",
+        help_text="Since when the volume's files are missing from the node. A missing volume cannot be mounted.",
     )
     incoming_at = models.DateTimeField(
+        "copy started at",
         null=True,
         blank=True,
-        help_text="It is a half-made copy, on which the work last began then. Nothing mounts it.",
+        help_text=(
+            "For an unfinished copy of a volume: when copying last started. An unfinished copy cannot be "
+            "mounted."
+        ),
     )
-    copy_key = models.CharField(max_length=32, blank=True, help_text="The transfer that has copied to it.")
+    copy_key = models.CharField(
+        "transfer key",
+        max_length=32,
+        blank=True,
+        help_text="The key of the transfer that copied files into this volume.",
+    )
     becomes = models.CharField(
-        max_length=128, blank=True, help_text="The name of the volume that a half-made copy will replace."
+        "replaces volume",
+        max_length=128,
+        blank=True,
+        help_text="For an unfinished copy: the name of the volume that the finished copy will replace.",
     )
     renamed_from = models.CharField(
         max_length=128,
         blank=True,
         default="",
         db_default="",
-        help_text="It got its name while its node was lost. Its folder has this one until the node is back.",
+        help_text=(
+            "The previous name of a volume that was renamed while the node was lost. The folder keeps that "
+            "name until the node is back."
+        ),
     )
-    stored_as = models.CharField(max_length=128, blank=True, help_text="On another site: its name there.")
+    stored_as = models.CharField(
+        max_length=128,
+        blank=True,
+        help_text="For a volume on another site: the name of the volume on that site.",
+    )
     disputed = models.BooleanField(
-        default=False, help_text="On another site: several people used it, and each has a row of it."
+        "used by several people",
+        default=False,
+        help_text="For a volume on another site: whether several people used the same folder, so that each has a row.",
     )
-    delete_wanted = models.BooleanField(default=False)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    delete_wanted = models.BooleanField(
+        "deletion requested",
+        default=False,
+        help_text="Whether somebody has asked the node to delete the volume.",
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the volume was created."
+    )
 
     # No column: the query for what a person may see adds the name of the team with which the volume is shared.
     team: str | None = None

@@ -32,13 +32,18 @@ class Leased(models.Model):
     """A row on which one worker at a time works. A holder whose claim another has taken changes nothing any more."""
 
     lease_until = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="A worker has claimed it until then."
+        "claimed until",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Until when a worker has the exclusive claim to process this row.",
     )
     lease_token = models.CharField(
+        "claim token",
         max_length=64,
         blank=True,
         editable=False,
-        help_text="Names the last claim, and the worker that made it.",
+        help_text="Identifies the latest claim to process this row, and the worker that made the claim.",
     )
     # The token of the claim for which this object was loaded; empty if it was loaded without one.
     claim = ""

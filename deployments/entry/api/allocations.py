@@ -56,10 +56,11 @@ from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
+from node.pages.rest_fields import OpenChoicesSerializer
 from node.peers.selectors.names import SiteNames
 
 
-class AllocationSerializer(serializers.ModelSerializer[Allocation]):
+class AllocationSerializer(OpenChoicesSerializer[Allocation]):
     """An allocation: one workload of a deployment."""
 
     id = serializers.CharField(
@@ -374,7 +375,7 @@ class AllocationViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewS
         return build_paginated_response(self, self.get_object().samples.order_by("-at"))
 
 
-class TombstoneSerializer(serializers.ModelSerializer[AllocationTombstone]):
+class TombstoneSerializer(OpenChoicesSerializer[AllocationTombstone]):
     """The record of an allocation that was started and whose deployment is deleted."""
 
     class Meta:

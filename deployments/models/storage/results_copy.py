@@ -15,12 +15,23 @@ class ResultsCopy(models.Model):
     bundle has arrived, and protects it from the cleanup.
     """
 
-    allocation = models.ForeignKey(Allocation, on_delete=models.CASCADE, related_name="results_copies")
-    attempt = models.PositiveIntegerField(help_text="The attempt from which the copy was taken.")
-    digest = models.CharField(max_length=64, help_text="Digest of the bundle with the copied files.")
-    size_bytes = models.BigIntegerField(help_text="Total size of the copied files.")
+    allocation = models.ForeignKey(
+        Allocation,
+        on_delete=models.CASCADE,
+        related_name="results_copies",
+        help_text="The allocation whose results were copied.",
+    )
+    attempt = models.PositiveIntegerField(
+        help_text="The number of the attempt from which the copy was taken."
+    )
+    digest = models.CharField(
+        max_length=64, help_text="The digest of the archive that contains the copied files."
+    )
+    size_bytes = models.BigIntegerField("size", help_text="The total size of the copied files, in bytes.")
     places = models.JSONField(
-        default=list, help_text="The absolute path in the container for each path of `results`."
+        "container paths",
+        default=list,
+        help_text='The absolute path in the container for each entry under "results" in the ensemble file.',
     )
     taken_at = models.DateTimeField(
         default=timezone.now, help_text="When the job had these results, by this site's clock."

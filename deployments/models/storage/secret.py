@@ -21,30 +21,56 @@ class Secret(Recorded):
         PERSON = "person"
         GENERATED = "generated"
 
-    name = models.CharField(max_length=100)
+    name = models.CharField(max_length=100, help_text="The name by which ensemble files refer to the secret.")
     owner = models.ForeignKey(
         Identity,
         null=True,
         blank=True,
         on_delete=models.CASCADE,
         related_name="secrets",
-        help_text="Empty: it belongs to a team.",
+        help_text="The person who owns the secret. Empty for a team's secret.",
     )
-    team = models.ForeignKey(Team, null=True, blank=True, on_delete=models.CASCADE, related_name="secrets")
-    sealed = models.BinaryField(help_text="Value and seed of its stand-ins, encrypted under the site's key.")
+    team = models.ForeignKey(
+        Team,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="secrets",
+        help_text="The team that owns the secret. Empty for a person's secret.",
+    )
+    sealed = models.BinaryField(
+        "encrypted value",
+        help_text=(
+            "The value, and the seed from which placeholders for the value are derived, encrypted with the "
+            "site's key."
+        ),
+    )
     origin = models.CharField(
         max_length=9,
         choices=Origin.choices,
         default=Origin.UNKNOWN.value,
         db_default=Origin.UNKNOWN.value,
         editable=False,
-        help_text="Where its present value came from.",
+        help_text=(
+            "Whether a person set the current value or the site generated the value. Unknown for values "
+            "from before release 0.5."
+        ),
     )
     changed_by = models.ForeignKey(
-        Identity, null=True, blank=True, editable=False, on_delete=models.SET_NULL, related_name="+"
+        Identity,
+        null=True,
+        blank=True,
+        editable=False,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The person who last set the value.",
     )
-    changed_at = models.DateTimeField(default=timezone.now, editable=False)
-    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    changed_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the value was last set."
+    )
+    created_at = models.DateTimeField(
+        default=timezone.now, editable=False, help_text="When the secret was created."
+    )
 
     class Meta:
         ordering = ["name", "pk"]
@@ -75,14 +101,30 @@ class AllocationSecrets(models.Model):
     """The secrets of all attempts of an allocation, encrypted for the node that redacts them from its log."""
 
     allocation = models.OneToOneField(
-        Allocation, primary_key=True, on_delete=models.CASCADE, related_name="had_secrets"
+        Allocation,
+        primary_key=True,
+        on_delete=models.CASCADE,
+        related_name="had_secrets",
+        help_text="The allocation that received the secrets.",
     )
-    sealed = models.BinaryField()
+    sealed = models.BinaryField(
+        "encrypted values",
+        help_text=(
+            "The encrypted values of the secrets of all attempts, which the node removes from the "
+            "allocation's log."
+        ),
+    )
     given = models.BinaryField(
-        default=b"", help_text="The values for its last start, sealed for the site that orchestrates it."
+        "encrypted values of the last start",
+        default=b"",
+        help_text=(
+            "The values of the secrets at the allocation's last start, encrypted for the site that owns the "
+            "deployment."
+        ),
     )
 
     class Meta:
+        verbose_name = "allocation secrets"
         verbose_name_plural = "allocation secrets"
 
     def __str__(self) -> str:
