@@ -20,7 +20,6 @@ from dmsweb.api.lists import CheckedFilters
 from dmsweb.launch.bytecode import PACKAGES
 from node.machine.api import PortSerializer
 from node.models import Node, PortReservation
-from tests.unit.deployments import world
 
 OWN_MODELS = [model for model in apps.get_models() if model.__module__.partition(".")[0] in PACKAGES]
 # A reader sees one help text alone, so these words have nothing to refer to.
