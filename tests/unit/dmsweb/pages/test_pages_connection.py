@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from node.models import Onboarding
@@ -27,7 +29,7 @@ def save_settings(client, **fields):
 def test_invitation_dialog_asks_once(admin):
     Onboarding.objects.all().delete()
     page = admin.get("/peers/").text
-    assert QUESTION in page and 'value="anywhere" checked' in page
+    assert QUESTION in page and re.search(r'value="anywhere"\s+checked', page)
     response = admin.post("/peers/invite/", {"pool": "1", "connect": "anywhere"})
     assert InvitationLink.parse(response.context["made"]["Link"]).endpoint == OWN_ADDRESS
     assert QUESTION not in response.text and "works only on this machine" not in response.text
