@@ -203,7 +203,9 @@ def refusal_of(stock: DjangoCommands, line: str) -> str:
 
 def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
     stock = DjangoCommands(tmp_path / "home")
-    said = stock.manage("test", "tests.unit.test_layout", "-k", "only_the_gate", "--failfast", "-v", "2")
+    said = stock.manage(
+        "test", "tests.unit.test_layout", "-k", "only_listed_modules", "--failfast", "-v", "2"
+    )
     assert (
         "test_only_listed_modules_check_budget_quota_consent_and_allowances PASSED" in said
         and "1 passed" in said
