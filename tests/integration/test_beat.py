@@ -139,7 +139,7 @@ def test_sweep_slows_down_without_work_and_resumes_at_the_next_check(rig: Rig) -
     assert rig.run(40, scheduler) == {busy: 1}
 
 
-def test_next_message_follows_within_the_announced_pause(rig: Rig) -> None:
+def test_next_message_is_sent_within_the_pause_announced_in_its_header(rig: Rig) -> None:
     """Otherwise the site would count as late. The subject ends while a message waits for a slow worker."""
     rig.app.conf.beat_schedule = {"sweep": every("sweep", 5, EACH_NODE)}
     queue, scheduler = format_node_queue(living("host").pk), rig.beat()

@@ -63,7 +63,7 @@ def test_a_cache_in_use_is_not_cleaned_and_a_locked_one_makes_the_next_build_wai
         assert not any(folder.iterdir())
 
 
-def test_a_secret_reaches_the_command_but_no_image_no_log_and_no_key(
+def test_build_secret_reaches_the_command_but_not_the_image_log_or_cache_key(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
     text = (

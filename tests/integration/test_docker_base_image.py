@@ -113,7 +113,7 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
     assert tool.describe_unavailability(rig.deployment) == ""
 
 
-def test_the_registry_of_executors_gives_one_instance_a_process() -> None:
+def test_executor_registry_returns_one_instance_per_node_and_process() -> None:
     first = registry.get_executors("did:key:registry-test")
     assert registry.get_executors("did:key:registry-test") is first
     assert {"docker", "process", "vm"} == set(first)
@@ -142,7 +142,7 @@ def test_image_of_host_programs_is_built_at_first_use(
     ]
 
 
-def test_outdated_image_of_fill_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):
+def test_outdated_volume_fill_image_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):
     monkeypatch.setattr(launch, "FETCH", reserved)
     repository, _, tag = reserved.rpartition(":")
     docker_client.api.import_image_from_data(

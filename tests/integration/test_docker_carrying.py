@@ -154,7 +154,7 @@ def test_a_start_that_fails_leaves_the_old_container(rig):
 
 
 @pytest.mark.parametrize("afterwards", ["true", "rm /lab/file /real/token", "rm -r /lab /root/.ssh"])
-def test_secrets_and_keys_are_written_anew(rig, image, afterwards):
+def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image, afterwards):
     # One replaces a file of the image, and one lies behind a link.
     paths = ("/lab/file", "/linked/token")
     script = f"{COUNT}; cat {' '.join(paths)} /root/.ssh/authorized_keys; {afterwards}"

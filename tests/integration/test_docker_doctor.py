@@ -45,7 +45,7 @@ def test_trial_container_has_guest_restrictions_and_is_ignored_by_nodes(home, ri
     assert executions == []
 
 
-def test_failed_script_gives_its_reason(home):
+def test_failed_trial_script_reports_its_exit_code_and_output(home):
     with pytest.raises(TrialError, match="code 3: no such card"):
         run_trial_container(home.root, "echo no such card >&2; exit 3")
 
@@ -55,7 +55,7 @@ def test_hanging_script_is_ended(home):
         run_trial_container(home.root, "sleep 100", timeout_s=0)
 
 
-def test_command_runs_the_trial_without_creating_a_home(docker_client, tmp_path):
+def test_doctor_runs_the_trial_without_creating_a_home(docker_client, tmp_path):
     command = [sys.executable, "-m", "dmsweb.cli", "doctor", "--json", "--home", str(tmp_path / "none")]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     checks = {check["name"]: check for check in json.loads(result.stdout)["checks"]}

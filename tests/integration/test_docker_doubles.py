@@ -67,7 +67,7 @@ def test_a_start_keeps_the_network_that_has_containers(rig, docker_client, resta
     assert rig.running(first)
 
 
-def test_the_end_of_a_deployment_removes_both_networks(rig, docker_client):
+def test_ending_a_deployment_removes_both_duplicate_networks(rig, docker_client):
     rig.docker.prepare_deployment(rig.deployment)
     double(*networks_of(rig, docker_client), docker_client)
     rig.docker.keep_spare_network(wanted=False)

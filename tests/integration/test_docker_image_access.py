@@ -159,7 +159,7 @@ def test_privately_pulled_image_is_protected_before_its_record_is_written(
     assert "is on this machine" in refusal(rig, private).detail
 
 
-def test_a_refused_or_cancelled_pull_leaves_no_lasting_mark(
+def test_refused_or_cancelled_pull_leaves_no_ownership_record(
     rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(marks, "ENDING_S", 0)

@@ -70,7 +70,7 @@ def test_training_behind_a_shell_saves_before_the_job_ends(rig: Rig, params: dic
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 143)
 
 
-def test_training_can_still_print_into_its_pipeline(rig: Rig) -> None:
+def test_job_can_still_write_to_its_pipeline_during_shutdown(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", 'sh -c "$0" | cat; echo finished', ON_TERM)
     rig.docker.stop(job, 20)
     assert rig.text(job).split() == ["ready", "saved"]
@@ -112,7 +112,7 @@ def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: 
     assert sorted(job.splitlines()) == sorted(service.splitlines())
 
 
-def test_terminal_belongs_to_the_program(rig: Rig) -> None:
+def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
     script = f'read -r line; echo "got $line"; {TRAINING.format(signal="INT")}'
     job = rig.start("sh", "-c", script, params={"tty": True, "stdin_open": True})
     console = rig.docker.open_terminal(job, ExecCommand(attach=True, tty=True))
@@ -170,12 +170,12 @@ def test_script_without_interpreter_line_runs_in_the_shell(rig: Rig) -> None:
     assert (ended.exit_code, log) == (7, "é\n")
 
 
-def test_job_that_signals_its_own_processes_has_finished(rig: Rig) -> None:
+def test_job_that_signals_its_own_processes_counts_as_completed(rig: Rig) -> None:
     ended, _ = rig.run("sh", "-c", "trap '' TERM; sleep 600 & kill -TERM -1; sleep 0.2")
     assert ended.cause is Cause.COMPLETED
 
 
-def test_job_that_finishes_before_the_stop_signal_arrives_has_finished(rig: Rig) -> None:
+def test_job_that_finishes_before_the_stop_signal_counts_as_completed(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
     rig.docker._causes.remember(job, *STOP_REQUEST)  # the first half of `stop`
     rig.docker._engine.client().put_archive(
@@ -184,7 +184,7 @@ def test_job_that_finishes_before_the_stop_signal_arrives_has_finished(rig: Rig)
     assert rig.ended(job).cause is Cause.COMPLETED
 
 
-def test_job_that_a_pre_stop_hook_ends_has_not_finished(rig: Rig) -> None:
+def test_job_ended_by_a_pre_stop_hook_counts_as_stopped(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
     finished, _ = rig.run("true")
     hooks = rig.request(params={"pre_stop": [{"cmd": ["touch", "/tmp/end"]}]}).workload.hooks_before_stop
@@ -195,16 +195,14 @@ def test_job_that_a_pre_stop_hook_ends_has_not_finished(rig: Rig) -> None:
     assert rig.docker.stop(finished.execution_id, 20).cause is Cause.COMPLETED
 
 
-def test_stop_from_outside_is_neither_success_nor_a_free_restart(
-    rig: Rig, docker_client: DockerClient
-) -> None:
+def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_client: DockerClient) -> None:
     job = start_training(rig, "sh", "-c", ON_TERM)
     docker_client.api.stop(inspect_container(rig, docker_client)["Id"])
     ended = rig.ended(job)
     assert (ended.cause, ended.exit_code) == (Cause.KILLED, 0)
 
 
-def test_job_gets_no_free_restart_by_touching_its_marker(rig: Rig) -> None:
+def test_job_cannot_fake_an_interruption_by_touching_its_marker(rig: Rig) -> None:
     ended, _ = rig.run("touch", str(rules.MARKER_PATH))
     assert ended.cause is Cause.KILLED
 
@@ -254,7 +252,7 @@ def test_kept_container_of_an_earlier_release_is_used_again(
         pytest.param({"ram_bytes": 16 << 20}, id="little memory"),
     ],
 )
-def test_other_containers_run_their_command_directly(
+def test_non_job_containers_run_their_command_without_init(
     rig: Rig, docker_client: DockerClient, changes: dict[str, Any]
 ) -> None:
     rig.run("true", **changes)

@@ -126,7 +126,7 @@ def test_an_engine_that_may_not_raise_limits_runs_containers(rig: Rig, tmp_path:
         assert "cannot limit `ulimits`: those of the engine hold" in found.notes[1]
 
 
-def test_refused_ulimits_do_not_take_those_of_the_next_container(rig: Rig, tmp_path: Path) -> None:
+def test_refused_ulimits_do_not_affect_the_next_container(rig: Rig, tmp_path: Path) -> None:
     with limited(tmp_path / "engine.sock", CpuCfsQuota=False) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
         asked = (262144, 600)

@@ -86,7 +86,7 @@ def test_a_port_answers_over_ipv4_and_ipv6(rig: Rig) -> None:
         wait_for(lambda host=host: fetched(host), f"the page at {host}")
 
 
-def test_a_taken_port_is_named_and_may_be_tried_again(rig: Rig) -> None:
+def test_port_in_use_gives_a_transient_error_that_names_it(rig: Rig) -> None:
     with closing(socket.socket()) as taken:
         taken.bind(("127.0.0.1", find_free_port()))
         taken.listen()
@@ -333,7 +333,7 @@ def test_vanished_spare_network_is_recreated(rig: Rig, docker_client: DockerClie
     assert network_of(rig, docker_client, request) == ready
 
 
-def test_a_container_that_comes_too_late_does_not_join_the_next_deployment(
+def test_container_created_after_its_deployment_ended_does_not_join_the_next_one(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its deployment ends while the engine creates it, and the next one gets the network."""

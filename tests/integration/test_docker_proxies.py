@@ -63,7 +63,7 @@ def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_pr
     assert (proxies["HTTP_PROXY"], proxies["all_proxy"]) == (PLAIN, "127.0.0.1:9")
 
 
-def test_own_variable_replaces_both_spellings(rig, configure):
+def test_workload_proxy_variable_overrides_upper_and_lower_case_defaults(rig, configure):
     assert "127.0.0.1:9" not in rig.run("env", params={"environment": ["HTTP_PROXY="]})[1]
 
 

@@ -29,7 +29,7 @@ def text(batches: Iterator[list[LogPiece]]) -> bytes:
     return b"".join(payload for batch in batches for _, _, payload in batch)
 
 
-def test_the_log_of_a_task_that_prints_nothing_ends_without_a_fault(rig: Rig) -> None:
+def test_empty_log_of_a_silent_task_ends_without_an_error(rig: Rig) -> None:
     name = rig.start("sleep", "100")
 
     def stop_the_task() -> bool:
@@ -40,7 +40,7 @@ def test_the_log_of_a_task_that_prints_nothing_ends_without_a_fault(rig: Rig) ->
 
 
 @pytest.mark.parametrize("before", [True, False], ids=["before the reader", "under the reader"])
-def test_a_followed_log_goes_on_when_its_recording_breaks_off(
+def test_followed_log_continues_when_its_recording_is_cut_off(
     rig: Rig, writers: list[RecordingWriter], before: bool
 ) -> None:
     name = rig.start("sh", "-c", ON_SIGNAL)

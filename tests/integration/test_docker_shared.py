@@ -19,7 +19,7 @@ MIB = 1 << 20
 MEMORY = Path("/sys/fs/cgroup/memory")
 
 
-def test_busy_cores_are_shared_by_what_is_reserved(rig: Rig, docker_client: DockerClient) -> None:
+def test_contended_cpu_is_shared_in_proportion_to_reservations(rig: Rig, docker_client: DockerClient) -> None:
     busy = [
         rig.start("sh", "-c", "while :; do :; done", cpu_centicores=cores, cpu_limit_centicores=100)
         for cores in (20, 80)

@@ -90,7 +90,7 @@ def test_connections_share_one_helper_and_carry_every_byte(rig, web):
         assert echo.recv(1) == b""
 
 
-def test_doctor_says_that_the_bridge_is_out_of_reach(engine, monkeypatch):
+def test_doctor_reports_an_engine_in_its_own_network_namespace(engine, monkeypatch):
     monkeypatch.setenv("DOCKER_HOST", engine.address)
     monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo")])
     assert "a network namespace of its own" in containers.check_networks().detail

@@ -93,7 +93,7 @@ def test_both_sites_learn_the_https_and_libp2p_addresses_of_each_other(bed):
     wait_for(lambda: connected(bed), timeout_s=60, what="the connection", every_s=0.3)
 
 
-def test_a_broadcast_of_one_is_answered_by_both(bed):
+def test_broadcast_of_one_site_is_answered_by_both_sites(bed):
     one, two = bed.sites
 
     def answered() -> bool:

@@ -308,7 +308,7 @@ def test_reader_arriving_just_after_removal_gets_the_stored_log(
     assert text(row) == b"kept\n"
 
 
-def test_a_follower_waits_for_the_start(node: Node) -> None:
+def test_log_follower_waits_for_the_allocation_to_start(node: Node) -> None:
     row = submit(node, "task", "sh", "-c", "sleep 0.3; echo late").allocations.get()
     waited: list[int] = []
 

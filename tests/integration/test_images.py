@@ -178,7 +178,7 @@ def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deplo
     assert not there(docker_client, row)
 
 
-def test_an_image_that_a_start_has_pulled_counts_at_once(
+def test_image_pulled_by_a_start_counts_as_disk_usage_at_once(
     node: Node, store: Registry, docker_client: DockerClient, rig: Rig
 ) -> None:
     push(docker_client, reference := f"{store.host}/fresh:1", size=SIZE)

@@ -166,7 +166,7 @@ def test_a_service_moves_to_another_provider_and_home_with_its_volumes(journal: 
         journal.watch(target)
 
 
-def test_a_move_that_is_cancelled_after_the_start_brings_back_what_was_written_there(
+def test_move_cancelled_after_the_new_start_copies_its_writes_back(
     journal: Journal,
 ) -> None:
     home, first, second = journal.bed.sites

@@ -185,7 +185,7 @@ def test_the_log_has_the_output_of_a_failed_build(
     assert not list(settings.DMS_HOME.path("work", "built").glob("*"))
 
 
-def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
+def test_start_uses_the_prepared_build_and_continues_its_log(
     site: SteppedSite, uploaded: Callable[[str, str], str], docker_client: DockerClient
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")

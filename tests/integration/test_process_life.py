@@ -45,14 +45,14 @@ def test_exit_codes_are_kept(bench: Bench, code: int) -> None:
     assert bench.log(ended.execution_id, "stderr") == "err\n"
 
 
-def test_a_missing_command_is_a_failed_start(bench: Bench) -> None:
+def test_missing_command_fails_the_start(bench: Bench) -> None:
     with pytest.raises(ExecutorError) as failed:
         bench.start("no-such-program")
     assert failed.value.cause is Cause.START_FAILED
     assert "no-such-program: not found" in failed.value.detail
 
 
-def test_a_missing_working_directory_is_a_failed_start(bench: Bench) -> None:
+def test_missing_working_directory_fails_the_start(bench: Bench) -> None:
     with pytest.raises(ExecutorError, match="/nowhere"):
         bench.start("true", params={"working_directory": "/nowhere"})
 
@@ -137,7 +137,7 @@ def test_folders_too_deep_to_measure_end_the_sandbox_and_are_deleted(bench: Benc
     assert not (bench.executor.root / name).exists()
 
 
-def test_a_command_inside_is_killed_for_memory_before_the_site(bench: Bench) -> None:
+def test_exec_command_is_oom_killed_before_the_site(bench: Bench) -> None:
     name = bench.start("sleep", "60").execution_id
     terminal = bench.executor.open_terminal(name, ExecCommand(argv=("cat", "/proc/self/oom_score_adj")))
     try:
@@ -337,7 +337,7 @@ def test_status_emptied_by_a_power_cut_is_not_an_interrupted_start(bench):
     assert (execution.state, execution.cause) == (ExecutionState.EXITED, Cause.GONE)
 
 
-def test_remove_leaves_nothing(bench: Bench) -> None:
+def test_remove_deletes_the_sandbox_folder_and_cgroups(bench: Bench) -> None:
     name = bench.start("sh", "-c", "mkdir d; touch d/f; chmod 000 d; sleep 60").execution_id
     folder = bench.executor.root / name
     groups = json.loads((folder / "request.json").read_text())["group_folders"]

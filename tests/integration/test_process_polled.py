@@ -27,7 +27,7 @@ def bench(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
         yield bench
 
 
-def test_work_of_other_site_is_refused(bench: Bench) -> None:
+def test_work_of_another_site_is_refused_without_cgroups(bench: Bench) -> None:
     with pytest.raises(ExecutorError, match="only for its own site"):
         bench.start("true", of_other_site=True)
 
@@ -48,7 +48,7 @@ def test_polled_limits_end_the_sandbox_with_their_cause(bench: Bench, script: st
     assert "no control group" in execution.notes[0]
 
 
-def test_memory_of_terminal_counts(bench: Bench) -> None:
+def test_terminal_memory_counts_toward_the_limit(bench: Bench) -> None:
     name = bench.start("sleep", "20", ram_bytes=16 * MIB).execution_id
     terminal = bench.executor.open_terminal(name, ExecCommand(argv=("sh", "-c", FILL_MEMORY), tty=True))
     try:
@@ -58,7 +58,7 @@ def test_memory_of_terminal_counts(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("ending", ["stop", "remove", "supervisor killed"])
-def test_no_process_is_left(bench: Bench, ending: str) -> None:
+def test_stop_leaves_no_process_behind(bench: Bench, ending: str) -> None:
     name = bench.start("sh", "-c", "(setsid sleep 60 &); echo ready; sleep 60").execution_id
     wait_for(lambda: bench.log(name), timeout_s=10, what="the start")
     stats = bench.executor.read_stats([name])[name]

@@ -88,7 +88,7 @@ def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
         "UPDATE dms_release SET signature = 'x'",
     ],
 )
-def test_a_changed_release_is_refused(taken, postgres_spare_url, tmp_path, change):
+def test_tampered_release_is_refused(taken, postgres_spare_url, tmp_path, change):
     publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
     publication.trust_release_signer(postgres_spare_url)
     with psycopg.connect(postgres_spare_url) as connection:

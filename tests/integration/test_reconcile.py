@@ -138,7 +138,7 @@ def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node
     wait_until(lambda: log_of(new) == b"before\n", "the new one has written")
 
 
-def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
+def test_lost_wake_ups_are_recovered_by_the_sweep(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     run.resume_work(node)
     row.refresh_from_db()

@@ -127,7 +127,7 @@ def test_ensemble_uploads_a_folder_and_reports_where_its_results_are(idle: Bed, 
     assert (tmp_path / "back" / "a.txt").read_text() == "from the folder"
 
 
-def test_rm_keeps_results_that_could_not_come_back(idle: Bed, tmp_path: Path) -> None:
+def test_rm_keeps_a_deployment_whose_results_could_not_be_fetched(idle: Bed, tmp_path: Path) -> None:
     one, out = idle.sites[0], tmp_path / "out"
     out.write_text("in the way")
     script = "mkdir /tmp/run3; echo weights > /tmp/run3/model; mkfifo /tmp/run3/pipe; ln -s run3 /tmp/out"

@@ -87,7 +87,7 @@ def test_traffic_between_machines_is_encrypted(rig):
     assert b"HTTP" not in seen
 
 
-def test_names_lead_to_other_machines_and_other_names_resolve_as_before(rig):
+def test_internal_names_resolve_to_other_machines_and_public_names_as_before(rig):
     for name in ("cache", "cache.internal", "CACHE"):
         assert rig.web.run("wget", "-qO-", f"http://{name}:8080/") == "cache\n"
     assert rig.cache.lookup(INTERNET_NAME) == {INTERNET}
@@ -111,7 +111,7 @@ def test_a_container_knows_and_reaches_only_its_own_segments(rig):
     assert [IPv4Address(one) in IPv4Network(SUBNETS["back"]) for one in rig.db.lookup("api")] == [True]
 
 
-def test_the_report_says_how_a_member_behind_nat_is_seen(rig):
+def test_router_report_has_the_observed_address_of_a_member_behind_nat(rig):
     rig.mesh.apply()
     public, hidden = rig.mesh.sides
     (link,) = public.report.links
@@ -150,7 +150,7 @@ def test_old_address_forwards_to_its_holder_from_both_machines(rig):
     assert fetch_word(rig.web.inside, old, 1) == ""
 
 
-def test_the_machine_itself_is_a_member_only_when_the_plan_says_so(rig):
+def test_host_machine_reaches_the_network_only_if_the_plan_includes_it(rig):
     side = rig.mesh.sides[0]
     assert fetch_word(side.machine.inside, rig.cache.address, 1) == ""
     side.host = True
@@ -275,7 +275,7 @@ def test_a_router_at_rest_takes_less_than_ten_megabytes(rig):
     assert memory["stats"].get("rss", memory["stats"].get("anon")) < 10_000_000
 
 
-def test_nothing_is_left_after_the_last_router(rig):
+def test_removing_the_last_router_leaves_no_containers_networks_or_rules(rig):
     side = rig.mesh.sides[0]
     port = side.report.endpoints[0].port
     assert side.routers.list_deployments() == [rig.mesh.id]

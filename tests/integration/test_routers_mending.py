@@ -113,7 +113,7 @@ def test_a_router_stays_while_the_name_of_its_machine_does_not_resolve(pair):
     assert (report.endpoints, pair.mesh.router(side).id, pair.answers()) == ((), before, True)
 
 
-def test_a_router_comes_back_after_its_engine(pair):
+def test_router_recovers_after_an_engine_restart(pair):
     pair.world.machines[1].engine_restart()
     pair.right.container.start()
     pair.mesh.apply()
@@ -139,7 +139,7 @@ def test_large_packets_cross_a_low_mtu_path_without_icmp(pair):
         hub.run("nft", "delete table ip narrow")
 
 
-def test_a_router_takes_a_free_port_of_the_range_or_says_that_there_is_none(two, tmp_path, monkeypatch):
+def test_router_takes_a_free_port_of_the_range_or_reports_that_none_is_free(two, tmp_path, monkeypatch):
     machine = two.machines[0]
     with machine.inside.serving("other", 15_000), create_mesh([machine], tmp_path) as network:
         (side,) = network.sides
@@ -201,7 +201,7 @@ def test_relayed_pair_returns_to_the_direct_path_when_it_recovers(tmp_path):
         assert fetch_word(left.inside, right.address) == "right"
 
 
-def test_a_router_loads_plans_that_contradict_themselves(tmp_path):
+def test_router_accepts_self_contradictory_plans(tmp_path):
     subnets = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
     with create_machines("") as made, create_mesh(made.machines, tmp_path, subnets) as network:
         (side,) = network.sides

@@ -45,7 +45,7 @@ def ensemble(peer: str) -> dict[str, Any]:
     return {"allocations": {"job": job}, "nodes": {"there": {"allocations": ["job"], "peer": peer}}}
 
 
-def test_only_the_workload_gets_the_values(idle: Bed, tmp_path: Path) -> None:
+def test_secret_values_reach_only_the_workload(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     assert one.cli("secret", "set", "TOKEN", stdin=f"{VALUE}\n").stdout == "TOKEN is stored\n"
     (tmp_path / "key").write_text(KEY)
@@ -65,7 +65,7 @@ def test_only_the_workload_gets_the_values(idle: Bed, tmp_path: Path) -> None:
     one.cli("secret", "delete", "TOKEN")
 
 
-def test_the_output_of_run_is_what_the_command_wrote(idle: Bed) -> None:
+def test_run_prints_command_output_without_masking_secrets(idle: Bed) -> None:
     one, two, _ = idle.sites
     one.cli("secret", "set", "TOKEN", stdin=VALUE)
     command = (

@@ -44,7 +44,7 @@ def get(stock: DjangoCommands, path: str) -> httpx.Response:
     return httpx.get(f"{url}{path}", trust_env=False, timeout=60)
 
 
-def test_redis_runs_until_the_last_process_ends_and_outlives_its_keeper(tmp_path):
+def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process(tmp_path):
     home = Home(tmp_path)
     home.create()
     first, second, third = records = [members.register_process(home, "worker", "") for _ in range(3)]
@@ -116,7 +116,7 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
     wait_for(lambda: not is_broker_responding(home), what="the end of Redis")
 
 
-def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
+def test_standalone_web_process_keeps_redis_running_after_the_supervisor_stops(stock):
     stock.site.up()
     url, home, port = stock.site.url, Home(stock.home), find_free_port()
     before = redis_pid(home)

@@ -120,7 +120,7 @@ def test_events_show_the_tasks_of_a_deployment(site: Site, beside: DjangoCommand
     operations.wait_for_status(site, deployment, "Completed")
 
 
-def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site, beside: DjangoCommands) -> None:
+def test_worker_continues_after_redis_was_wiped_and_restarted(site: Site, beside: DjangoCommands) -> None:
     pid = operations.get_process(site, "worker")["pid"]
     host, port = site.environment["DMS_BROKER_LISTEN"].split(":")
     with redis.Redis(host, int(port), password=password_of(site)) as client:

@@ -52,12 +52,12 @@ def echo(bed: Bed, tmp_path_factory: pytest.TempPathFactory) -> str:
     return deploy(home, write_ensemble(tmp_path_factory.mktemp("echo"), tree))["id"]
 
 
-def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(bed: Bed, echo: str) -> None:
+def test_exec_passes_stdin_and_returns_stdout_stderr_and_exit_code(bed: Bed, echo: str) -> None:
     done = bed.sites[0].cli("exec", echo, "--", "sh", "-c", "cat; echo b >&2; exit 7", stdin="a", check=False)
     assert (done.stdout, done.stderr.strip(), done.returncode) == ("a", "b", 7)
 
 
-def test_bytes_come_back_unchanged_from_a_port(bed: Bed, echo: str) -> None:
+def test_forwarded_port_echoes_bytes_unchanged(bed: Bed, echo: str) -> None:
     with forward_port(bed.sites[0], echo, "0:7000") as (port, _):
         assert exchange_data(port, BLOB) == BLOB
         assert [exchange_data(port, b"%d" % number) for number in range(120)] == [

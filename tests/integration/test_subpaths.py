@@ -88,9 +88,7 @@ def test_symlink_created_after_the_first_check_fails_the_start(
         rig.start("true", mounts=(public,))
 
 
-def test_a_link_that_comes_after_the_check_changes_neither_the_mount_nor_the_results(
-    rig: Rig, public: Mount
-) -> None:
+def test_symlink_created_after_the_check_changes_neither_mount_nor_results(rig: Rig, public: Mount) -> None:
     def swapped(_: object) -> Iterator[bytes]:
         swap(public)
         yield bytes(tarfile.RECORDSIZE)

@@ -52,7 +52,7 @@ def proxy() -> Tree:
     return make_allocation(*versions.PROXY, depends_on=["web"])
 
 
-def test_nginx_loses_no_request_while_its_upstream_is_replaced_in_every_way(shop: VersionedDeployment):
+def test_nginx_loses_no_request_during_any_kind_of_upstream_replacement(shop: VersionedDeployment):
     db, uses_db = make_web_service("db"), {"execution": {"environment": ["DB=db"]}}
     shop.deploy(db=db, web=make_web_service("v1", **uses_db), proxy=proxy())
     first, ids = shop.row("web"), [shop.container(shop.row(name)).id for name in ("db", "proxy")]

@@ -174,7 +174,9 @@ def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> 
 
 
 @pytest.mark.parametrize("tty", [True, False])
-def test_closing_ssh_only_hangs_up_and_survivors_are_killed_by_their_marker(place: Place, tty: bool) -> None:
+def test_closing_ssh_only_sends_sighup_and_survivors_are_killed_by_their_marker(
+    place: Place, tty: bool
+) -> None:
     def start(line: str, marker: str) -> Terminal:
         return place.open(
             ExecCommand(argv=SshCommand(f"n=100; {line}", variables={marker: "1"}).argv, tty=tty)
@@ -202,7 +204,7 @@ def test_closing_ssh_only_hangs_up_and_survivors_are_killed_by_their_marker(plac
 
 
 @pytest.mark.parametrize("tty", [True, False])
-def test_ssh_of_a_dead_web_process_is_hung_up_from_within(rig: Rig, tty: bool) -> None:
+def test_ssh_session_of_a_dead_web_process_is_hung_up_from_inside_the_container(rig: Rig, tty: bool) -> None:
     name = rig.start(*LIVES)
     line = "n=100; (trap '' HUP; sleep ${n}1) & sleep ${n}2; true"
     terminal = rig.docker.open_terminal(name, ExecCommand(argv=SshCommand(line).argv, tty=tty))

@@ -172,7 +172,7 @@ def _connects(site: BedSite, address: str, port: int) -> bool:
     return site.within("python3", "-c", script).strip() == "0"
 
 
-def test_nothing_leaves_the_namespaces(testbed):
+def test_no_traffic_leaves_the_namespaces(testbed):
     one = testbed.sites[0]
     script = (
         "import socket\n"
@@ -252,7 +252,7 @@ def test_missing_prerequisite_is_named():
         assert word in done.stdout, done.stderr
 
 
-def test_down_leaves_nothing(tmp_path):
+def test_down_removes_all_traces_of_the_testbed(tmp_path):
     """Neither of a test-bed that works, with a container and a sandbox in it, nor of one whose `up` was killed."""
     with create_testbed() as bed:
         beside = bed.folder / "mine"
@@ -282,7 +282,7 @@ def test_down_leaves_nothing(tmp_path):
         assert not bed.folder.exists()
 
 
-def test_an_up_that_fails_leaves_nothing():
+def test_failed_up_leaves_no_traces():
     with create_testbed() as bed:
         done = subprocess.run(
             [str(ROOT / "dms"), "testbed", "up", "--nodes", "2", "--no-docker", "--json"],

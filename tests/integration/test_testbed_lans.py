@@ -47,7 +47,7 @@ def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(ba
             assert (len(seen) == 1) is expected
 
 
-def test_a_nat_lets_in_only_answers(bare: MachineNetwork) -> None:
+def test_nat_lets_in_only_replies(bare: MachineNetwork) -> None:
     public, cone, _ = bare.machines
     with udp(public.inside) as outside, udp(cone.inside, 4000) as inside:
         outside.sendto(b"unasked", (cone.plan.address, 4000))

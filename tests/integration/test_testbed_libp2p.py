@@ -110,7 +110,7 @@ def test_sites_introduced_by_a_third_cooperate_and_a_removed_site_stays_out(bed,
     check_end_and_new_invitation(two, three, one, tmp_path)
 
 
-def test_a_request_for_bids_goes_by_gossip(bed, tmp_path: Path):
+def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
     one, two, three = bed.sites
     tree = make_ensemble(a={}, b={}) | {"exclude_peers": [get_peer_id(one)]}
     key = deploy(one, write_ensemble(tmp_path, tree))["id"]

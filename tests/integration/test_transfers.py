@@ -111,9 +111,7 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
     wait_for(lambda: len(ida.get("/volumes/").json()["items"]) == 1, what="the end of its row", timeout_s=90)
 
 
-def test_a_copy_between_providers_outlives_the_death_of_each_site_and_of_the_link(
-    idle: Bed, tmp_path: Path
-) -> None:
+def test_copy_between_providers_survives_killing_each_site_and_the_link(idle: Bed, tmp_path: Path) -> None:
     here, there, third = idle.sites
     jo = Person.added(here, "jo", tmp_path)
     large(jo, "hardy", there)
@@ -132,7 +130,7 @@ def test_a_copy_between_providers_outlives_the_death_of_each_site_and_of_the_lin
     assert equal("hardy", there, third)
 
 
-def test_a_volume_goes_from_node_to_node_and_to_another_site_although_a_worker_dies(tmp_path: Path) -> None:
+def test_volume_is_copied_between_nodes_and_sites_despite_a_killed_worker(tmp_path: Path) -> None:
     with create_testbed("--nodes", "2", "--workers", "1") as bed:
         (here, there), (worker,) = bed.sites, bed.workers
         kim = Person.added(here, "kim", tmp_path)

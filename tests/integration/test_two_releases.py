@@ -141,7 +141,7 @@ def test_earlier_release_gets_only_work_with_features_that_it_supports(
 
 @only_with(V0_2)  # files travel since 0.2.0
 @pytest.mark.parametrize("orchestrator", [0, 1])
-def test_a_folder_and_its_results_travel_between_releases(
+def test_upload_and_results_are_transferred_between_releases(
     bed: Bed, tmp_path: Path, orchestrator: int
 ) -> None:
     here, out = bed.sites[orchestrator], tmp_path / "out"
@@ -156,7 +156,7 @@ def test_a_folder_and_its_results_travel_between_releases(
 
 
 @pytest.mark.parametrize("orchestrator", [0, 1])
-def test_files_of_several_chunks_travel_between_releases(
+def test_multi_chunk_files_are_transferred_between_releases(
     bed: Bed, release: str, tmp_path: Path, orchestrator: int
 ) -> None:
     if release == V0_1:

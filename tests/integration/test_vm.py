@@ -235,7 +235,7 @@ def test_kvm_probe_agrees_with_whether_a_guest_boots(guest_files: Path) -> None:
     assert (find_kvm_group() is not None) == boots
 
 
-def test_a_volume_keeps_the_disk(vm_rig: VmRig, tmp_path: Path) -> None:
+def test_vm_disk_persists_in_a_volume(vm_rig: VmRig, tmp_path: Path) -> None:
     volume = tmp_path / "volume"
     volume.mkdir()
     volume.chmod(0o777)  # as the node makes them

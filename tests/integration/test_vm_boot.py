@@ -85,7 +85,9 @@ def test_a_node_without_uefi_names_the_package(
     assert "needs UEFI" in detail and "apt install ovmf" in detail
 
 
-def test_a_disk_for_both_firmwares_needs_no_uefi(vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_with_bios_and_uefi_boot_needs_no_uefi_firmware(
+    vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(guest, "find_uefi_firmware", lambda: None)
     # mov dx, 0x3f8; mov al, "B"; out dx, al; mov al, "\n"; out dx, al; again: hlt; jmp again
     code = bytes.fromhex("baf803b042eeb00aeef4ebfd")

@@ -67,7 +67,7 @@ def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_hom
     assert not dora.volumes() and len(emil.volumes()) == 1
 
 
-def test_a_one_off_runs_at_the_provider_and_its_deployment_goes_with_its_volumes(
+def test_one_off_runs_at_the_provider_and_deleting_its_deployment_removes_the_volumes(
     idle: Bed, tmp_path: Path
 ) -> None:
     here, there, _ = idle.sites

@@ -31,7 +31,7 @@ def bed(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bed]:
         yield testbed
 
 
-def test_movable_work_moves_the_rest_fails_and_a_returning_worker_removes_both(bed: Bed) -> None:
+def test_forced_removal_moves_movable_work_fails_the_rest_and_cleans_up_on_return(bed: Bed) -> None:
     (site,), (worker,) = bed.sites, bed.workers
     site.cli("offboard")  # so that both deployments begin on the worker
     site.cli("onboard", "--node", worker.name, *OFFER)

@@ -80,7 +80,7 @@ def allocation(site: Machines, deployment: str) -> dict[str, Any]:
     return dict(found)
 
 
-def test_each_machine_has_a_key_of_its_own_and_measures_itself(site: Machines) -> None:
+def test_each_machine_has_its_own_key_and_reports_its_hardware(site: Machines) -> None:
     nodes = site.host.json("get", "nodes")["items"]
     assert {node["name"] for node in nodes} >= {"two", "three"}
     assert len({node["did"] for node in nodes}) == len(nodes) == 3
@@ -128,7 +128,7 @@ def test_freed_capacity_on_a_worker_is_offered_to_the_queue_at_once(site: Machin
     site.host.cli("shutdown", waits, "--wait")
 
 
-def test_a_port_and_a_volume_on_a_further_machine_are_reached_through_the_site(site: Machines) -> None:
+def test_port_and_volume_on_a_worker_node_are_reached_through_the_site(site: Machines) -> None:
     peer = site.node("three")["peer_id"]
     text = json.loads(service("echoes", peer))
     kept = {"name": "kept", "type": "local", "src": "kept", "mount_destination": "/kept"}
@@ -148,9 +148,7 @@ def test_a_port_and_a_volume_on_a_further_machine_are_reached_through_the_site(s
     site.host.cli("shutdown", made["id"], "--wait")
 
 
-def test_files_reach_a_further_machine_which_builds_an_image_and_results_come_back(
-    site: Machines, tmp_path: Path
-) -> None:
+def test_worker_node_builds_from_uploaded_files_and_returns_results(site: Machines, tmp_path: Path) -> None:
     folder, session = tmp_path / "folder", Session(home=Home(site.host.home))
     folder.mkdir()
     (folder / "large").write_bytes(b"0123456789abcdef" * 100_000)
@@ -268,7 +266,7 @@ def test_worker_of_another_release_is_refused_with_both_versions(site: Machines)
         site.reached(name, "ready")
 
 
-def test_an_invitation_is_used_once_and_no_home_is_two_nodes(site: Machines) -> None:
+def test_invitation_works_once_and_a_home_cannot_be_two_nodes(site: Machines) -> None:
     command = site.host.json("invite", "--worker", "--node", "four")
     assert "postgresql" not in command["Link"]
     again = site.host.cli("invite", "--worker", "--node", "two", check=False)

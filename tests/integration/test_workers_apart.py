@@ -296,9 +296,7 @@ def test_killed_worker_removes_reassigned_work_before_it_rejoins(bed: Bed, windo
     assert [instance["attempt"] for instance in bed.sites[0].json("show", key)["allocations"]] == [2]
 
 
-def test_a_further_machine_gets_secrets_from_its_site_and_through_it_from_another(
-    bed: Bed, window: Visitor
-) -> None:
+def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, window: Visitor) -> None:
     worker = bed.workers[0]
     if not get_node(bed, worker.name)["onboarded"]:
         onboard(window, worker.name)

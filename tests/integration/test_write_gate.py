@@ -197,7 +197,7 @@ def test_rows_returned_by_a_write_are_read_while_the_gate_is_held(home: Path) ->
         assert cursor.fetchone() is None
 
 
-def test_two_files_have_two_gates(home: Path) -> None:
+def test_each_database_file_has_its_own_gate(home: Path) -> None:
     first, second = wrapper(database(home)), wrapper(home / "db" / "nonces.sqlite3", timeout_s=0.1)
     with Block(first), second.cursor() as cursor:
         cursor.execute("CREATE TABLE nonce (key TEXT)")
@@ -210,7 +210,7 @@ def test_a_database_in_memory_has_no_gate() -> None:
     assert connection._gate is None
 
 
-def test_a_forked_child_does_not_own_what_its_parent_holds(home: Path) -> None:
+def test_forked_child_does_not_inherit_the_gate_lock(home: Path) -> None:
     gate = WriteGate(str(home / "x"))
     gate.acquire(1.0)
     read, write = os.pipe()
@@ -266,7 +266,7 @@ def taken(path: Path) -> bool:
 
 
 @pytest.mark.parametrize(("turn_s", "expected"), [(60.0, ["ours", "ours", "theirs"]), (0.0, ["theirs"])])
-def test_processes_share_by_time_and_not_by_number_of_writes(
+def test_processes_share_the_gate_by_time_and_not_by_write_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, turn_s: float, expected: list[str]
 ) -> None:
     monkeypatch.setattr("dmsweb.database.sqlite.gate.TURN_S", turn_s)

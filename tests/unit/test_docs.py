@@ -90,7 +90,7 @@ def test_documented_commands_and_options_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_commands_are_spelled_as_the_help_teaches_them(page: Path) -> None:
+def test_documented_commands_use_the_spelling_of_the_help(page: Path) -> None:
     assert list_misspelled_commands(page.read_text(encoding="utf-8")) == []
 
 
@@ -105,11 +105,11 @@ def test_examples_use_the_image_of_the_pytorch_template() -> None:
         assert set(images) <= {PYTORCH.official}, path
 
 
-def test_the_glossary_has_twenty_words() -> None:
+def test_glossary_has_twenty_entries() -> None:
     assert (ROOT / "docs/guide/glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
 
 
-def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
+def test_guide_has_examples_and_uses_no_command_aliases() -> None:
     assert len([step for page in list_guide_pages() for step in parse_steps(page)]) > 40
     for page in (ROOT / "README.md", *list_guide_pages()):
         verbs = {line.split()[0] for line in COMMAND.findall(page.read_text(encoding="utf-8")) if line}
@@ -135,7 +135,7 @@ def test_the_code_reads_each_listed_variable() -> None:
     assert {one.name for group in GROUPS.values() for one in group} - read == set()
 
 
-def test_named_tests_exist() -> None:
+def test_tests_named_in_the_docs_exist() -> None:
     named = {name for page in PAGES for name in re.findall(r"\btest_\w+", page.read_text(encoding="utf-8"))}
     files = list((ROOT / "tests").rglob("test_*.py"))
     texts = (path.read_text(encoding="utf-8") for path in files)

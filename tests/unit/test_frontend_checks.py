@@ -39,7 +39,7 @@ def test_undefined_variable_in_new_template_fails_the_test(source, variable, und
     undefined_template_variables.clear()
 
 
-def test_every_test_watches_the_templates_of_the_site(request):
+def test_undefined_variable_check_is_active_in_every_test(request):
     assert "undefined_template_variables" in request.fixturenames
     problems = request.getfixturevalue("undefined_template_variables")
     render_to_string("pages/role_lapse_banner.html", {"role_lapse": "revoked"})

@@ -66,7 +66,7 @@ def test_recorded_output_has_no_secret_local_path_or_progress() -> None:
         ("Sat Jan  2 03:00:00 CET 2027", "Mon Jul 12 03:00:00 CEST 2027"),
     ],
 )
-def test_other_ids_times_sizes_and_further_lines_are_not_stale(shown: str, real: str) -> None:
+def test_different_ids_times_sizes_and_extra_lines_do_not_make_output_stale(shown: str, real: str) -> None:
     assert list_stale_lines(shown, real) == []
 
 

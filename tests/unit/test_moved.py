@@ -20,7 +20,7 @@ with (ROOT / "tests" / "unit" / "documented_names.csv").open(encoding="utf-8") a
 
 
 @pytest.mark.parametrize("old", sorted(MOVED))
-def test_a_moved_module_is_the_same_one_under_its_old_name(old):
+def test_moved_module_is_the_same_object_under_its_old_name(old):
     sys.modules.pop(old, None)
     with pytest.warns(
         DeprecationWarning, match=f"{old} is now {MOVED[old]}; {LAST_RELEASE} is the last release"

@@ -43,7 +43,7 @@ def test_the_quick_suite_has_unit_tests_of_every_package(quick_modules):
     assert {module.split("/")[1] for module in quick_modules if module.startswith("unit/")} >= set(PACKAGES)
 
 
-def test_each_module_belongs_to_a_part():
+def test_each_test_module_belongs_to_a_part_in_parts_toml():
     unlisted = [
         module for module in MODULES if all(part.is_repeat for part in load_parts().find_parts(module))
     ]

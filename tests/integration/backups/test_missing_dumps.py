@@ -84,7 +84,7 @@ def test_backup_without_dump_is_incomplete_and_has_the_data(site, end):
     assert (site.folder("back") / "notes").read_text() == "latest rows"
 
 
-def test_owner_can_keep_a_volume_out_and_the_mark_survives_the_database(site):
+def test_owner_can_exclude_a_volume_and_the_incomplete_mark_survives_database_loss(site):
     stop(run_database(site))
     site.ask("backup/choose", Name="data")
     assert set(back_up()) == {"dump"}

@@ -160,7 +160,7 @@ def test_a_damaged_backup_leaves_the_volume_as_it_is(site: VolumeSite, tmp_path:
         assert (site.names(), list(found), found["notes"]) == (["data"], [".", "notes"], before)
 
 
-def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is_written(
+def test_restore_is_refused_for_other_users_over_quota_or_while_the_volume_is_mounted(
     site: VolumeSite,
 ) -> None:
     number = noted(site, "data")

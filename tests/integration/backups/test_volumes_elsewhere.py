@@ -41,7 +41,7 @@ def ensemble(peer: str, prefix: str) -> str:
     return json.dumps({"version": "V1", "allocations": {"count": service}, "nodes": nodes})
 
 
-def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(tmp_path: Path) -> None:
+def test_volumes_of_a_paused_service_are_restored_to_a_worker_and_another_site(tmp_path: Path) -> None:
     require("restic")
     with create_testbed("--nodes", "2", "--workers", "1") as bed:
         (here, there), (worker,) = bed.sites, bed.workers

@@ -24,7 +24,9 @@ def homes() -> Iterator[Homes]:
 
 
 @pytest.mark.parametrize(("inviter_kind", "joiner_kind"), list(combinations_with_replacement(KINDS[::-1], 2)))
-def test_pair_connects(homes: Homes, inviter_kind: str, joiner_kind: str) -> None:
+def test_each_pair_of_router_kinds_connects_directly_or_by_relay(
+    homes: Homes, inviter_kind: str, joiner_kind: str
+) -> None:
     # The home that is harder to reach invites, so that the first dial needs the relay.
     inviter, joiner = homes[inviter_kind][0], homes[joiner_kind][1]
     is_direct = joiner_kind in ("public", "upnp") and inviter_kind != "no-udp"

@@ -80,7 +80,7 @@ def test_relay_is_reachable_from_every_home_unless_it_is_stopped(homes: MachineN
     assert all(can_connect(machine.inside, INTERNET, IROH_RELAY_PORT) for machine in homes.machines)
 
 
-def test_sites_in_homes_listen_on_loopback_and_have_no_way_out() -> None:
+def test_sites_in_homes_listen_on_loopback_and_have_no_internet_access() -> None:
     with create_testbed("--homes", "nat,same", "--no-docker") as bed:
         for site in bed.sites:
             assert site.netns.startswith(SEALED_PREFIX)

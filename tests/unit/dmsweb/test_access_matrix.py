@@ -191,7 +191,9 @@ def test_access_matrix_covers_every_route() -> None:
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
 @pytest.mark.parametrize("first", range(SLICES))
-def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: AccessScene, first: int) -> None:
+def test_every_behavior_is_allowed_or_refused_according_to_the_access_matrix(
+    scene: AccessScene, first: int
+) -> None:
     paths = sorted(BEHAVIORS)[first::SLICES]
     found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in paths}
     assert wrong(found, BEHAVIORS) == {}
@@ -200,7 +202,9 @@ def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: AccessScen
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
 @pytest.mark.parametrize("first", range(SLICES))
-def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: AccessScene, first: int) -> None:
+def test_every_route_is_allowed_or_refused_according_to_the_access_matrix(
+    scene: AccessScene, first: int
+) -> None:
     found = {
         key: outcome(
             scene,
@@ -243,7 +247,7 @@ def admin_paths() -> list[str]:
 
 
 @pytest.mark.django_db(transaction=True, databases="__all__")
-def test_every_socket_is_opened_or_refused_as_the_roles_say(scene: AccessScene) -> None:
+def test_every_socket_is_allowed_or_refused_according_to_the_access_matrix(scene: AccessScene) -> None:
     declared = {str(pattern.pattern) or "(other)" for pattern in websocket_urlpatterns}
     assert declared == set(SOCKETS), "say in SOCKETS who may"
     paths = {

@@ -35,7 +35,7 @@ def request(method, target, *headers):
     return ApplicationCommunicator(application, scope)
 
 
-def test_only_envelopes_arrive_without_tls_and_under_a_name_that_is_not_allowed(echo, settings):
+def test_only_envelopes_are_accepted_without_tls_or_an_allowed_host_name(echo, settings):
     settings.SECURE_SSL_REDIRECT = True
     client = Client(headers={"Host": "192.0.2.9:8765"})
     answer = client.post(INVOKE, echo, content_type="application/json")

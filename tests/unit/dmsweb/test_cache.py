@@ -58,7 +58,7 @@ def test_the_backends_of_many_requests_share_a_connection(cache_at, redis_url):
     assert client.info("stats")["total_connections_received"] == before
 
 
-def test_a_password_may_have_a_comma(cache_at, tmp_path):
+def test_redis_password_may_contain_a_comma(cache_at, tmp_path):
     with run_redis(tmp_path) as url:
         client = redis.Redis.from_url(url)
         client.config_set("requirepass", "a,b")

@@ -113,7 +113,7 @@ with open_regular_file(os.open("data", os.O_RDONLY), b"file") as handle:
     assert run_python(site_packages, tmp_path, code).stdout == f"content {tmp_path}\n"
 
 
-def test_path_file_runs_no_code(site_packages):
+def test_pth_file_contains_no_code(site_packages):
     assert (site_packages / "dmsweb_client.pth").read_text() == "dmsweb_client\n"
 
 

@@ -34,7 +34,7 @@ def test_clients_repeat_a_request_after_a_transient_error(error, problem):
 @pytest.mark.parametrize(
     "error", [sqlite3.OperationalError("no such table: x"), psycopg.errors.UndefinedTable(), TimeoutError()]
 )
-def test_other_errors_stay_internal(error):
+def test_other_database_errors_remain_internal_errors(error):
     assert find_database_refusal(error) is None
 
 

@@ -8,7 +8,7 @@ from capabilities.rules.version import RELEASE
 from tests.support import forked
 
 
-def test_a_command_runs_though_this_process_has_more_files_open_than_select_takes():
+def test_command_runs_with_more_open_files_than_select_supports():
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as stack:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 4096), hard))

@@ -68,7 +68,7 @@ def test_launch_tries_each_card_once_and_then_blames_the_machine(pc, keep_contai
     assert "doctor" in job.reasons[0]["hint"]
 
 
-def test_running_job_gets_another_card_beside_its_neighbour(pc):
+def test_running_job_gets_another_gpu_without_restarting_its_neighbour(pc):
     allocations = make_job(1)["allocations"] | {"database": factories.make_allocation("service")}
     job = run(pc, factories.make_ensemble(allocations))
     fail_card(pc, job)
@@ -77,7 +77,7 @@ def test_running_job_gets_another_card_beside_its_neighbour(pc):
 
 
 @pytest.mark.parametrize("at_a_later_start", [False, True])
-def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
+def test_kept_container_continues_as_the_same_instance_after_a_gpu_change(pc, at_a_later_start):
     workspace = run(pc, make_job(1, "service", keep_container=True))
     if at_a_later_start:
         request_deployment_stop(workspace, "enough")

@@ -75,7 +75,7 @@ def start_program(tmp_path):
         pytest.param({"firefox": 18, "Game.exe": 40}, True, id="game beside a video"),
     ],
 )
-def test_game_takes_the_card_back_and_a_video_does_not(simulation, start_program, loads, evicts):
+def test_game_evicts_guests_from_the_gpu_but_a_video_does_not(simulation, start_program, loads, evicts):
     processes = tuple(Process(start_program(name), 400, load, draws=True) for name, load in loads.items())
     simulation.change_card(0, processes=processes)
     assert bool(take_gpu_snapshot().find_cards_used_by_others(set())) == evicts

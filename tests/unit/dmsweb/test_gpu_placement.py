@@ -36,7 +36,7 @@ DEFAULTS = {
 }
 
 
-def test_refusal_names_the_offer_that_frees_a_card_with_a_large_desktop(pc):
+def test_refusal_suggests_the_offer_that_fits_a_gpu_with_high_desktop_usage(pc):
     pc.install(MACHINES["Windows PC"])
     pc.onboard()
     pc.change_card(0, processes=(replace(WINDOWS_DESKTOP, used_mib=3_500),))
@@ -118,7 +118,7 @@ def test_generation_of_the_card_is_matched_before_the_pull(pc):
 
 
 @pytest.mark.parametrize(("wanted", "features"), [("A100:2", set()), ("24GB", {"gpu_minimums"})])
-def test_earlier_releases_are_asked_only_for_what_they_know(wanted, features):
+def test_request_lists_the_features_that_earlier_releases_lack(wanted, features):
     ensemble, _ = factories.parse_or_refuse(make_job(wanted))
     assert RequestedEnsemble.from_ensemble(ensemble).later_features == features
 

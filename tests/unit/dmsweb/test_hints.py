@@ -40,7 +40,7 @@ def test_every_command_named_in_a_message_exists() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_every_command_is_spelled_as_the_help_teaches_it() -> None:
+def test_commands_in_messages_use_the_spelling_of_the_help() -> None:
     wrong = [
         f"{path}: {correction}"
         for path, text in list_user_texts()

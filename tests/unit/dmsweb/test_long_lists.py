@@ -71,7 +71,7 @@ def test_pages_return_rows_in_queryset_order(crowd):
 
 
 @pytest.mark.sqlite  # another database has another planner
-def test_counting_filtering_and_sorting_read_an_index_alone(people):
+def test_counting_filtering_and_sorting_use_covering_indexes(people):
     for name in ("alice", "bob"):
         rows = visible_to(people.identity(name)).filter(status="Failed").order_by("name").values("pk")
         assert "COVERING INDEX deployment_" in rows.explain()
@@ -85,7 +85,7 @@ def test_counting_filtering_and_sorting_read_an_index_alone(people):
 @pytest.mark.sqlite  # another database has another planner
 @pytest.mark.parametrize("person", ["alice", "bob"])
 @pytest.mark.parametrize("status", [{}, {"status": "Failed"}])
-def test_a_page_far_back_needs_no_sorting(people, person, status):
+def test_deep_page_needs_no_sorting(people, person, status):
     rows = (
         list_deployments(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
     )
@@ -119,7 +119,7 @@ def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
     ("table", "documents"),
     [("version", ["source", "ensemble"]), ("deployment", ["reasons", "demand", "metadata"])],
 )
-def test_documents_are_the_last_columns_of_the_table(db, table, documents):
+def test_json_columns_are_last_in_the_table(db, table, documents):
     with connection.cursor() as cursor:
         cursor.execute(f"PRAGMA table_info(deployments_{table})")
         columns = [row[1] for row in cursor.fetchall()]

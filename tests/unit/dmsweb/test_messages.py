@@ -16,7 +16,7 @@ def ended(people):
     return row
 
 
-def test_a_live_page_leaves_messages_to_the_next_page(people, ended):
+def test_live_update_does_not_consume_flash_messages(people, ended):
     browser = people.client("alice")
     assert browser.post(f"/deployments/{ended.pk}/delete/").status_code == 302
     assert browser.get("/deployments/", headers=LIVE).status_code == 200

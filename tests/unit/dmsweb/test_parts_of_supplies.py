@@ -62,7 +62,7 @@ def test_only_images_in_use_count_against_the_share_of_their_owner(people, size)
     assert not describe_image_space_problem(people.node, charlie.pk, 20)
 
 
-def test_one_person_does_not_fill_the_queue(people, size):
+def test_one_user_cannot_fill_the_queue(people, size):
     size("queue_max", 4)
     for _ in range(2):
         people.deploy("bob", status="Preparing", queue_wanted=True, queued_at=people.node.created_at)

@@ -61,7 +61,7 @@ def of(model: str) -> list[RetentionRule]:
 
 
 @pytest.mark.parametrize("model", [model._meta.label for model in all_models()])
-def test_every_table_has_a_rule(model: str) -> None:
+def test_every_table_has_a_retention_rule(model: str) -> None:
     assert of(model), f"{model}: say in the app's retention module what bounds it"
     for rule in of(model):
         assert len(rule.why) > 10

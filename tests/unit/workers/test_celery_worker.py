@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 LOAD = "from dmsweb.celery import app; app.loader.import_default_modules();"
 
 
-def test_a_worker_loads_nothing_that_it_never_uses() -> None:
+def test_worker_imports_no_unused_modules() -> None:
     """Each costs every start of a site processor time, and memory as long as it runs."""
     code = (
         f"import sys; {LOAD} import workers.p2p.bootstep;"

@@ -303,7 +303,7 @@ def test_each_invalid_provider_response_is_refused_with_an_explanation(people, p
     assert log_in(Client(), provider)["Location"] == "/"
 
 
-def test_a_state_of_another_browser_is_refused_before_the_provider_is_asked(people, provider):
+def test_state_parameter_of_another_browser_is_refused_before_contacting_the_provider(people, provider):
     connected(people, provider)
     asked = start_login(Client(), provider)
     provider.asked.clear()

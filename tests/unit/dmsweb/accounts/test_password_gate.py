@@ -129,7 +129,7 @@ async def test_addresses_that_ignore_refusals_are_throttled_together_until_they_
     assert None not in [await queue.acquire_slot(f"192.0.2.{number}") for number in range(3)]
 
 
-async def test_a_flood_is_slowed_from_its_second_round_and_an_address_that_pauses_gets_in(clock):
+async def test_flooding_addresses_are_throttled_and_an_address_that_pauses_is_admitted(clock):
     queue = PasswordCheckQueue(clock=clock)
     await queue.acquire_slot("198.51.100.1")
     admitted_by_second = [0, 0, 0, 0]

@@ -77,7 +77,7 @@ def crash_at(owner, name, request):
 
 
 @pytest.mark.parametrize(("path", "status"), [(NEW, 200), ("/deployments/", 201)])
-def test_repeat_gets_the_first_response_and_another_body_is_refused(people, path, status):
+def test_repeated_key_returns_the_first_response_and_a_different_body_is_refused(people, path, status):
     first, repeat = (post(ApiClient(people.bob), path, key, ensemble=TASK) for key in ("key", '"key"'))
     assert (repeat.status_code, repeat.json()) == (status, first.json())
     assert AuditEntry.objects.filter(path=NEW).count() == 1
@@ -100,7 +100,7 @@ def test_refusal_leaves_the_key_unused(people):
 
 
 @pytest.mark.parametrize("path", sorted(set(RECOVERIES) - {STOP, DELETE, DELETE_ARRAY}))
-def test_repeat_finds_the_work_of_a_crashed_request(people, path):
+def test_retry_returns_the_resource_created_by_a_crashed_request(people, path):
     alice, (model, body) = ApiClient(people.alice), SUBMISSIONS[path]
     alice("post", "dms/node/deployment/schedule/set", Ensemble=TASK, When="@daily", Name="nightly")
     request = partial(post, alice, path, **body)
@@ -153,14 +153,14 @@ def test_repeats_finish_a_crashed_cancel_and_delete_of_an_array(people):
     assert read_problem(delete()) == (404, "already_deleted")
 
 
-def test_other_change_is_not_run_again_after_a_crash(people):
+def test_non_idempotent_change_is_not_rerun_after_a_crash(people):
     request = partial(post, ApiClient(people.bob), NEW_TOKEN, Name="ci")
     crash_at(KeyedInvocation, "_seal_response", request)
     assert read_problem(request()) == (409, "outcome_unknown")
 
 
 @pytest.mark.parametrize("quota", [None, 1])
-def test_slow_request_loses_to_the_repeat_that_took_over(people, monkeypatch, quota):
+def test_slow_request_gets_409_after_a_retry_took_over_its_key(people, monkeypatch, quota):
     if quota:
         set_quota(ensure_user_identity(people.bob), {"deployments": quota})
     request = partial(post, ApiClient(people.bob), NEW, Ensemble=TASK)

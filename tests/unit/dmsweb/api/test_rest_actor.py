@@ -95,7 +95,7 @@ def test_invoke_timeout_returns_408(here, client, monkeypatch):
     released.set()
 
 
-def test_broadcasts_gather_replies(here, client):
+def test_broadcast_endpoint_collects_the_replies(here, client):
     sender = Sender()
     blob = sender.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
     envelope = sender.message(None, "/broadcast/heard", {"Text": "x"}, topic="/test/topic", capabilities=blob)

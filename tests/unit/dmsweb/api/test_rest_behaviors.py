@@ -89,7 +89,7 @@ def test_a_session_needs_the_csrf_token(here):
     assert post(plain, "/test/echo", {"Text": "a"}).status_code == 200
 
 
-def test_a_missing_capability_is_named(person):
+def test_403_response_names_the_missing_capability(person):
     answer = post(person, "/test/echo", {"Text": "a"})
     assert answer.status_code == 403
     assert answer.json()["capability"] == "/test/echo"

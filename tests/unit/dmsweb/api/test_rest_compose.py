@@ -101,7 +101,7 @@ def test_resubmitting_the_same_compose_file_changes_nothing(people: People, name
     assert bob("put", f"deployments/{key}/", ensemble=compose).json()["result"]["changed"] is False
 
 
-def test_results_have_retry_after_only_while_waiting_helps(
+def test_results_response_has_retry_after_only_if_retrying_can_succeed(
     people: People, caplog: pytest.LogCaptureFixture
 ) -> None:
     bob = ApiClient(people.bob)
@@ -126,7 +126,7 @@ def test_results_have_retry_after_only_while_waiting_helps(
     assert ask(f"{allocation}/files/content/?path=/out")[1] == "1"
 
 
-def test_a_deployment_called_results_keeps_its_address(people: People) -> None:
+def test_deployment_named_results_stays_reachable_by_url(people: People) -> None:
     bob = ApiClient(people.bob)
     key = bob("post", "deployments/", ensemble=TASK, name="results").json()["id"]
     assert bob("get", "deployments/bob/results/").json()["id"] == key

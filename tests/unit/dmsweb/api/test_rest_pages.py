@@ -54,7 +54,7 @@ def test_menu_links_to_the_api_root_and_the_api_docs(people: People) -> None:
 @pytest.mark.parametrize(
     "accept", [None, "*/*", "application/json", "application/problem+json", "text/csv", JAVA]
 )
-def test_programs_get_json_and_problem_documents(people: People, accept: str | None) -> None:
+def test_non_browser_clients_get_json_and_problem_documents(people: People, accept: str | None) -> None:
     headers = {"authorization": f"Bearer {create_api_token(people.bob, 'test')}"}
     program = Client(headers=headers | ({"accept": accept} if accept else {}))
     assert program.get("/api/v1/").json()["deployments"] == "http://testserver/api/v1/deployments/"

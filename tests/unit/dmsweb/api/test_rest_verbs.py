@@ -51,7 +51,7 @@ def test_a_deployment_is_created_stopped_started_and_deleted(people: People) -> 
 
 
 @pytest.mark.parametrize("path", ["deployments/of-bob/restart/", "allocations/{}/restart/"])
-def test_an_allocation_is_restarted_by_either_address(people: People, path: str) -> None:
+def test_allocation_can_be_restarted_through_either_url(people: People, path: str) -> None:
     deployment_advance(people.deploy().pk)
     Deployment.objects.update(status="Running", running_at=timezone.now())
     Allocation.objects.update(status="running")
@@ -60,7 +60,7 @@ def test_an_allocation_is_restarted_by_either_address(people: People, path: str)
 
 
 @pytest.mark.parametrize("name", ["stop", "start", "restart"])
-def test_a_deployment_called_like_an_action_keeps_its_address(people: People, name: str) -> None:
+def test_deployment_named_like_an_action_stays_reachable_by_url(people: People, name: str) -> None:
     bob, key = ApiClient(people.bob), people.deploy(name="bob").pk
     Deployment.objects.update(name=name)
     assert bob("get", f"deployments/bob/{name}/").json()["id"] == key
@@ -191,7 +191,7 @@ def test_empty_patch_invokes_no_behavior(people: People) -> None:
     assert (bob("patch", address).json()["result"], AuditEntry.objects.count()) == ({}, before)
 
 
-def test_options_describes_what_the_caller_may_send_and_head_is_a_get(people: People) -> None:
+def test_options_lists_the_permitted_request_fields_and_head_works_like_get(people: People) -> None:
     bob, viewer = ApiClient(people.bob), ApiClient(create_user("vera", role="viewer"))
     assert bob("options", "deployments/").json()["actions"]["POST"]["required"] == ["ensemble"]
     assert "actions" not in viewer("options", "deployments/").json()

@@ -57,7 +57,7 @@ def test_a_site_that_was_down_makes_one_backup_for_all_missed_times(row):
     assert (kinds(), row.backup_at) == (["backup"], DUE + 31 * DAY)
 
 
-def test_a_clock_that_was_years_ahead_does_not_stop_backups_and_proofs(row):
+def test_clock_jump_into_the_future_does_not_stop_backups_and_restore_checks(row):
     BackupRepository.objects.update(backup_at=DUE + 999 * DAY, proof_at=DUE + 999 * DAY)
     request_due_backup_runs(DUE)
     row.refresh_from_db()

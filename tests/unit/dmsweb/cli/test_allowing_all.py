@@ -74,7 +74,7 @@ def test_suggested_command_gives_and_withdraws_all_needed_allowances(people, mon
     assert stored() == set()
 
 
-def test_one_invalid_allowance_keeps_the_others_from_being_given(people):
+def test_one_invalid_allowance_rejects_the_whole_request(people):
     with pytest.raises(Refusal) as refused:
         ask(people.identity("alice"), GIVE, Allowance="privileged", More=["host_paths media", "root"])
     assert (len(refused.value.reasons), stored()) == (2, set())

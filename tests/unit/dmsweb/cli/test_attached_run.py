@@ -98,7 +98,7 @@ def finish(process: subprocess.Popen[str]) -> tuple[int, str]:
         (("--gpu", "1"), signal.SIGINT, True),
     ],
 )
-def test_only_hangup_leaves_a_long_job_running(
+def test_only_sighup_detaches_and_leaves_the_job_running(
     site: ScriptedSite, start: Start, options: tuple[str, ...], number: int, stops: bool
 ) -> None:
     process = start("run", *options, "alpine", "true")
@@ -131,7 +131,7 @@ def test_closed_terminal_detaches_unless_a_timeout_has_to_be_enforced(
     assert (process.wait(TIMEOUT_S), "shutdown" in site.calls) == (code, bool(options))
 
 
-def test_run_says_what_blocks_its_start_even_without_a_terminal(site: ScriptedSite, start: Start) -> None:
+def test_run_prints_its_startup_progress_even_without_a_terminal(site: ScriptedSite, start: Start) -> None:
     progress = "waits: cannot fetch its files: gaming-pc cannot reach laptop"
     site.instances[0].update(status="pending", progress=progress)
     assert read_line(start(*RUN).stderr) == f"main {progress}"
@@ -164,7 +164,7 @@ def test_timeout_stops_the_job_while_nobody_reads_the_output(site: ScriptedSite,
         assert site.changed.wait_for(lambda: site.deployment["outcome"] == "stopped", TIMEOUT_S)
 
 
-def test_signal_during_an_outage_says_that_the_job_goes_on(link: FlakyLink, start: Start) -> None:
+def test_signal_during_an_outage_reports_that_the_job_keeps_running(link: FlakyLink, start: Start) -> None:
     process = start(*RUN)
     assert read_line(process.stdout) == "first"
     link.is_down = True
@@ -200,7 +200,7 @@ def test_wait_ends_at_its_timeout_and_stops_nothing(
         ),
     ],
 )
-def test_run_explains_an_end_that_the_command_did_not_choose(
+def test_run_explains_an_exit_not_caused_by_the_command(
     site: ScriptedSite, start: Start, ending: dict[str, Any], code: int, text: str
 ) -> None:
     site.deployment["reasons"] = [{"hint": "give it more disk"}]
@@ -210,7 +210,7 @@ def test_run_explains_an_end_that_the_command_did_not_choose(
 
 
 @pytest.mark.parametrize("loss", ["", "output", "results"])
-def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
+def test_rm_deletes_a_run_only_after_its_output_and_results_were_fetched(
     site: ScriptedSite, link: FlakyLink, tmp_path: Path, capfd: pytest.CaptureFixture[str], loss: str
 ) -> None:
     if loss == "output":

@@ -74,7 +74,7 @@ def test_first_pooling_invitation_asks_for_connection_consent_once(dms, type_at_
     assert QUESTION not in dms("machines invite --pool --yes")
 
 
-def test_script_consents_only_with_the_option(dms):
+def test_noninteractive_invite_gives_consent_only_with_the_connect_option(dms):
     response = json.loads(dms("machines invite --pool --yes --json"))
     assert InvitationLink.parse(response["Link"]).endpoint is None
     assert "machines connection anywhere" in response["Warnings"][0]
@@ -131,7 +131,7 @@ def test_join_says_that_a_link_is_cut_off(dms):
     ("own_address", "expected"),
     [("http://127.0.0.1:8765", ["only a site of release 0.6"]), ("https://lab.example.org", [])],
 )
-def test_invitation_says_if_earlier_releases_cannot_use_it(dms, monkeypatch, own_address, expected):
+def test_invitation_warns_if_earlier_releases_cannot_use_it(dms, monkeypatch, own_address, expected):
     monkeypatch.setenv("DMS_ADVERTISE", own_address)
     response = json.loads(dms("machines invite --pool --connect anywhere --json"))
     assert [warning[:26] for warning in response.get("Warnings") or ()] == expected

@@ -244,7 +244,7 @@ def test_actor_cmd_invokes_with_the_local_token(site, capsys):
     }
 
 
-def test_actor_cmd_describes_the_request(site, capsys):
+def test_actor_cmd_help_lists_the_request_fields(site, capsys):
     assert run(["actor", "cmd", "/unknown", "--a", "1"]) == 1
     assert "no behavior /unknown" in capsys.readouterr().err
     assert run(["actor", "cmd", "/x", "--help"]) == 0

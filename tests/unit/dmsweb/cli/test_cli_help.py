@@ -71,7 +71,7 @@ def parse(words):
         ctx = group.get_command(ctx, name).make_context(name, list(words), parent=ctx)
 
 
-def test_every_example_parses(tmp_path, monkeypatch):
+def test_every_help_example_parses(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in (
         "token.json",

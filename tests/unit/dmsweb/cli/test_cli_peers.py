@@ -22,6 +22,6 @@ class Canned(Session):
         }
 
 
-def test_all_pages_are_read() -> None:
+def test_paginated_peer_list_is_read_completely() -> None:
     assert Canned(2_500).whole("/dms/node/peers/list", "Peers")["Peers"] == list(range(2_500))
     assert Canned(0).whole("/dms/node/peers/list", "Peers") == {"Peers": [], "Total": 0}

@@ -122,7 +122,7 @@ def test_login_needs_no_pin_if_the_certificate_is_trusted_locally(server, laptop
     assert server.tokens[-1] == "Bearer second"
 
 
-def test_script_must_give_the_fingerprint_once(server, laptop):
+def test_noninteractive_login_needs_the_fingerprint_only_the_first_time(server, laptop):
     with pytest.raises(Refusal, match=server.pin) as refused:
         log_in(laptop, server.url, "--yes")
     assert server.link in refused.value.hint

@@ -80,7 +80,7 @@ def test_validate_takes_the_compose_file_of_the_folder(capsys: pytest.CaptureFix
     )
 
 
-def test_validate_names_the_file_and_line_of_a_fault(
+def test_validate_names_the_file_and_line_of_an_error(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (folder / "compose.override.yaml").write_text("services:\n  web:\n    enviroment: {A: b}\n")

@@ -18,7 +18,7 @@ LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0
 @given(
     LINES, st.sampled_from(["\n", "\r\n", "\r"]), st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 )
-def test_the_lines_are_the_same_in_any_encoding_and_with_any_line_end(lines, end, encoding):
+def test_text_file_decodes_the_same_in_any_encoding_and_line_ending(lines, end, encoding):
     assert decode_text_file(end.join(lines).encode(encoding)).split("\n") == lines
 
 

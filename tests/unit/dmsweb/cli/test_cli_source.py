@@ -110,7 +110,7 @@ def folder(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
         (SourceOptions(()), {"COMPOSE_ENV_FILES": "two.env,one.env"}, ["image: a:one"], []),
     ],
 )
-def test_files_profiles_and_variables_are_chosen_as_by_compose(
+def test_compose_files_profiles_and_variables_are_selected_as_docker_compose_does(
     folder: Path,
     monkeypatch: pytest.MonkeyPatch,
     source: SourceOptions,

@@ -66,9 +66,7 @@ def folder(tmp_path: Path) -> Path:
     return top
 
 
-def test_an_interrupted_upload_continues(
-    tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_upload_resumes(tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dmsweb.client.retry.RETRY_TIMEOUT_S", 0.0)
     monkeypatch.setattr(uploading, "GROUP_BYTES", BUNDLE_CHUNK_BYTES)
     site: Any = Played(BundleStore(tmp_path / "store"))

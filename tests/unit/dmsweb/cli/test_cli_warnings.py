@@ -45,7 +45,9 @@ def test_deploy_prints_warnings_before_submitting(
     assert [one["path"] for one in answer["warnings"]] == [IN_VAIN]
 
 
-def test_strict_refuses_before_a_node_is_asked(file: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_strict_refuses_warnings_before_contacting_the_site(
+    file: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(Session, "call", lambda *asked: pytest.fail("a node was asked"))
     with pytest.raises(Refusal, match="vendor"):
         deploy.main(["-f", file, "--strict"], standalone_mode=False)

@@ -120,7 +120,7 @@ def test_a_computer_gets_its_configuration_when_the_router_has_reported(scene: S
     assert scene.listed()[0]["Connected"]
 
 
-def test_a_configuration_stays_the_same_while_others_come_and_go(scene: Scene) -> None:
+def test_client_configuration_is_stable_while_other_computers_join_and_leave(scene: Scene) -> None:
     first = scene.connect("bob")
     scene.connect()
     scene.route()
@@ -188,7 +188,7 @@ def test_a_key_of_a_router_or_of_another_computer_is_refused(scene: Scene) -> No
             scene.connect(PublicKey=key)
 
 
-def test_one_person_cannot_fill_the_network(scene: Scene) -> None:
+def test_connected_computers_are_limited_per_user(scene: Scene) -> None:
     for _ in range(PER_PERSON_MAX):
         scene.connect()
     with pytest.raises(Refusal, match="you have 8 computers"):

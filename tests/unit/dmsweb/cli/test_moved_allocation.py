@@ -190,7 +190,7 @@ def test_replaced_instance_refuses_control_requests(moved: MovedDeployment, verb
     assert not Allocation.objects.get(pk=moved.new.pk).stopping
 
 
-def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: MovedDeployment, dms: Any) -> None:
+def test_attempt_log_is_read_from_the_machine_that_ran_it(moved: MovedDeployment, dms: Any) -> None:
     first, second = f"{moved.old.node.name} attempt 1\n", f"{moved.new.node.name} attempt 2\n"
     assert dms(logs.logs, "shop") == dms(logs.logs, "shop", "web", "--attempt", "2") == second
     for words in (["--previous"], ["--attempt", "1"], ["web~1"]):
@@ -200,7 +200,7 @@ def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: MovedD
     )
 
 
-def test_attempt_of_a_started_instance_is_its_own_even_if_its_predecessor_counted_on(
+def test_log_attempt_number_resolves_to_the_started_instance_despite_an_overlapping_predecessor(
     moved: MovedDeployment, dms: Any
 ) -> None:
     Allocation.objects.update(attempt=2, started_at=timezone.now())

@@ -32,7 +32,7 @@ def write_folder(folder: Path, files: dict[str, str], encoding: str = "utf-8") -
 
 
 @pytest.mark.parametrize("ignore_file", [DMSIGNORE, DOCKERIGNORE])
-def test_copy_of_gitignore_keeps_the_warning_for_subfolders(
+def test_dmsignore_copied_from_gitignore_still_warns_about_private_files_in_subfolders(
     tmp_path: Path, ignore_file: str, capfd: Capture
 ) -> None:
     files = dict.fromkeys([".env", "api/.env", "api/login.txt"], "")
@@ -69,7 +69,9 @@ def test_private_file_is_known_by_name_or_content(
     assert find_private_paths(tmp_path, rules) == ((path,) if is_private else ())
 
 
-def test_secret_is_found_behind_many_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_file_is_found_even_among_many_other_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(private_files, "GITIGNORE_MAX_ENTRIES", 3)
     rules = write_folder(tmp_path, dict.fromkeys([".gitignore", "a/1", "a/2", "a/3", "z/z/.env"], ""))
     assert find_private_paths(tmp_path, rules) == ("z/z/.env",)
@@ -82,7 +84,9 @@ def test_gitignore_of_subfolder_counts_in_any_encoding(tmp_path: Path) -> None:
     assert find_private_paths(tmp_path, rules) == ("api/login.txt",)
 
 
-def test_python_program_without_callback_is_warned(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_python_api_logs_the_private_files_warning_without_a_callback(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     rules = write_folder(tmp_path, {".env": ""})
     warn_about_private_files(CallbackReporter(None, None), tmp_path, "app", rules)
     assert [record.levelname for record in caplog.records] == ["WARNING"]
@@ -108,7 +112,7 @@ def test_browser_uses_the_same_private_file_patterns() -> None:
         "secret.txt\ncafé\n".encode() + "data/raw\r\n".encode("utf-16-le"),
     ],
 )
-def test_dmsignore_is_read_however_it_was_saved(content: bytes) -> None:
+def test_dmsignore_is_read_in_any_encoding(content: bytes) -> None:
     patterns = IgnorePatterns(content, DMSIGNORE)
     paths = ["secret.txt", "café", "data/raw/a", "data/clean", "main.py"]
     assert list(filter(patterns.matches, paths)) == paths[:3]

@@ -9,7 +9,7 @@ from node.actors.invocation import invoke
 from node.models import Volume
 
 
-def test_a_bare_name_never_means_the_volume_of_somebody_else(people, monkeypatch):
+def test_unqualified_volume_name_never_selects_a_volume_of_another_user(people, monkeypatch):
     monkeypatch.setattr("deployments.storage.volume.selectors.can_see_all_deployments", lambda identity: True)
     me = people.identity("charlie")
     bobs = Volume.objects.create(node=people.node, owner=people.identity("bob"), folder="b", name="data")

@@ -59,7 +59,7 @@ def test_log_that_breaks_anywhere_yields_each_byte_once(seed: int) -> None:
     assert received == b"".join(line for _, _, line in log)
 
 
-def test_lines_that_tail_left_out_do_not_come_later() -> None:
+def test_lines_omitted_by_tail_are_not_delivered_after_reconnecting() -> None:
     log = [(START_NS, 1, b"%d\n" % number) for number in range(5)]
     position = LogPosition({"tail": 2})
     assert read_rest(position, log) == [(TEXT, b"3\n4\n")]

@@ -109,7 +109,7 @@ def test_arguments_of_other_python_types_reach_the_request(url: str, monkeypatch
     assert (request["DeadlineSeconds"], request["MaxRuntimeSeconds"]) == (600, 3600)
 
 
-def test_saved_token_goes_only_to_its_own_site(url: str, tmp_path: Path) -> None:
+def test_saved_token_is_sent_only_to_its_own_site(url: str, tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="login URL"):  # the hint is part of the traceback
         Client(home=tmp_path)
     SavedLogin(url, "secret").save(Home(tmp_path))
@@ -142,7 +142,9 @@ def test_wait_survives_an_outage_only_within_its_limits(
             job.wait(timeout)
 
 
-def test_traceback_of_a_failed_job_shows_how_it_continues(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_job_traceback_includes_a_hint_on_how_to_resume(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     failed = {"id": "abc", "name": "train", "status": "Failed", "reason": "disk limit"}
     monkeypatch.setattr(Transport, "get", Mock(return_value=failed | {"reasons": [{"hint": "start it"}]}))
     with pytest.raises(Refusal, match="hint: start it"):

@@ -83,7 +83,7 @@ def test_quiet_wait_ends_at_its_timeout(site: LiveServer) -> None:
     assert len(list(watch_site(site.session, GROUP, Mock(), 0.1))) <= 3
 
 
-def test_burst_of_updates_is_one_change(site: LiveServer) -> None:
+def test_burst_of_updates_wakes_the_wait_once(site: LiveServer) -> None:
     with closing(LiveSubscription(site.session, GROUP)) as subscription:
         assert subscription.wait_for_change(0)
         for _ in range(20):

@@ -179,7 +179,7 @@ def test_sqlite_import_copies_every_row_unchanged_or_nothing(aliases):
 
 
 @pytest.mark.django_db
-def test_the_database_of_another_site_is_not_touched(tmp_path, monkeypatch, settings):
+def test_import_refuses_a_database_that_belongs_to_another_site(tmp_path, monkeypatch, settings):
     factories.make_node()
     settings.DMS_HOME = Home(tmp_path)
     monkeypatch.setattr(sqlite_import, "connections", {sqlite_import.NEW: Mock(vendor="postgresql")})

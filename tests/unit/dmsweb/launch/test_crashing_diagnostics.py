@@ -25,7 +25,7 @@ def test_doctor_reports_crash_and_continues(tmp_path: Path, monkeypatch: pytest.
     assert "gpu" in checks
 
 
-def test_worker_reports_other_executors(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_in_one_executor_check_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     executors = {
         "process": SimpleNamespace(check_availability=crash),
         "docker": SimpleNamespace(check_availability=lambda: Availability(True)),

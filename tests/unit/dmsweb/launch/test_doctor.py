@@ -136,7 +136,7 @@ def list_wsl_hints(root, home=None):
     return {check.name: check.hint for check in wsl.check_wsl(Home(home or root), root) if not check.ok}
 
 
-def test_wsl_needs_systemd_a_linux_home_and_no_linux_driver(tmp_path):
+def test_wsl_check_requires_systemd_a_linux_home_and_no_linux_gpu_driver(tmp_path):
     assert wsl.check_wsl(Home(tmp_path), tmp_path) == []
     assert "systemd=true" in list_wsl_hints(tmp_path)["wsl"]
     (tmp_path / "run/systemd/system").mkdir(parents=True)

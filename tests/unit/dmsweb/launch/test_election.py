@@ -42,7 +42,7 @@ def test_former_host_resigns_when_it_learns_of_its_successor(supervisor):
 
 
 @pytest.mark.parametrize("peer_id", ["", "of a host"])
-def test_after_a_restore_only_a_worker_node_goes_on_without_a_lease(supervisor, peer_id):
+def test_after_a_restore_only_a_worker_node_continues_without_a_lease(supervisor, peer_id):
     elector = Elector(Mock(), peer_id, "", "")
     elector._connection = Mock(execute=lambda _: Mock(fetchone=lambda: None))
     tell(supervisor, elector.poll_lease())

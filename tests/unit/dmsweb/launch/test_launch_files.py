@@ -39,7 +39,7 @@ def test_read_last_log_line_skips_blank_lines(tmp_path: Path) -> None:
     assert read_last_log_line(log) == "ValueError: bad"
 
 
-def test_the_sprite_has_a_symbol_for_each_icon(tmp_path: Path) -> None:
+def test_icon_sprite_has_a_symbol_for_each_icon(tmp_path: Path) -> None:
     for name in ("plus", "home"):
         (tmp_path / f"{name}.svg").write_text(SVG)
     text = build_icon_sprite(tmp_path, ["plus", "home", "plus"])
@@ -49,7 +49,7 @@ def test_the_sprite_has_a_symbol_for_each_icon(tmp_path: Path) -> None:
     assert "M0 0h24v24H0z" not in text
 
 
-def test_an_icon_that_does_not_exist_is_named(tmp_path: Path) -> None:
+def test_missing_icon_raises_an_error_with_its_name(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError, match="nothing.svg"):
         build_icon_sprite(tmp_path, ["nothing"])
 

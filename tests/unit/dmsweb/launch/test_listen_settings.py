@@ -85,7 +85,7 @@ def test_remembered_address_that_is_gone_falls_back_to_loopback(home):
     assert listen_settings.choose_usable_settings(home, PLAIN_UP) == ListenSettings("127.0.0.1", 9000, True)
 
 
-def test_address_in_the_command_is_never_replaced(home):
+def test_explicit_bind_address_is_never_replaced(home):
     assert listen_settings.choose_usable_settings(home, ListenOptions(bind=GONE)).bind == GONE
 
 

@@ -86,7 +86,7 @@ def test_transient_install_failure_is_retried_after_a_delay(tries, checkout, mon
     assert len(tries[0]) == 2
 
 
-def test_nothing_is_installed_where_the_network_is_off(tries, checkout, monkeypatch):
+def test_libp2p_is_not_installed_when_the_network_is_disabled(tries, checkout, monkeypatch):
     monkeypatch.setenv("DMS_P2P", "off")
     assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
     assert tries[0] == []

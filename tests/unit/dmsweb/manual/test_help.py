@@ -79,7 +79,7 @@ def test_search_ranks_a_heading_match_above_body_matches() -> None:
     assert search_manual([page], "drain nothing") == []
 
 
-def test_any_piece_of_a_section_finds_that_section() -> None:
+def test_any_excerpt_of_a_section_finds_that_section() -> None:
     chance, page = random.Random(36), load_manual_page("reference/ensembles")
     for _ in range(100):
         section = chance.choice([one for one in page.sections if len(one.text) > 40])

@@ -91,7 +91,7 @@ def web(people):
     return start_service(people, "bob", "web")
 
 
-def test_sidebar_and_search_offer_the_panel_only_to_administrators(people, client):
+def test_sidebar_and_search_offer_the_admin_only_to_administrators(people, client):
     bob = people.client("bob")
     assert '<a class="side-entry" href="/admin/"' in client.get("/").text
     assert client.get("/search/?q=UCAN").text.count(f'class="menu-item" href="{TOKENS}"') == 1
@@ -245,7 +245,7 @@ def test_tokens_show_and_filter_their_chain(people, client):
     assert "/dms/node" in [row["Capabilities"] for row in read_rows(client, TOKENS, capability=DRAIN)]
 
 
-def test_revoking_names_and_ends_the_delegated_tokens(people, client):
+def test_revoke_action_lists_and_revokes_the_delegated_tokens(people, client):
     granted, _ = grant_and_delegate(people)
     assert f'of bob for {DRAIN}, and what was delegated from it to charlie"' in client.get(TOKENS).text
     assert can_invoke(people.identity("charlie"), DRAIN)

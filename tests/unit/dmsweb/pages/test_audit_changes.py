@@ -403,7 +403,7 @@ def test_audit_entries_are_rendered_as_sentences(path, outcome, request_, said):
     assert "".join(part.text for part in parts) == said
 
 
-def test_the_page_says_who_did_what_with_links(people):
+def test_audit_page_shows_actor_and_action_with_links(people):
     deployment = people.deploy("bob")
     does(people, "/dms/node/deployment/shutdown", "bob", ID="of-bob")
     page = people.client("alice").get("/audit/").content.decode()

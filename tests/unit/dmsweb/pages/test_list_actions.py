@@ -67,7 +67,7 @@ def test_confirmation_names_all_dependent_work_that_is_visible_and_not_selected(
     assert not list_stopping()
 
 
-def test_a_new_consequence_needs_another_confirmation(people):
+def test_new_side_effect_since_the_confirmation_requires_confirming_again(people):
     prepare = submit_job(people, "prepare")
     question = people.client("bob").post(STOP, {"id": prepare})
     submit_job(people, "latecomer", prepare)

@@ -260,7 +260,7 @@ def test_form_previews_and_submits_an_array(people):
         ({"field-type": "service"}, "an array needs tasks"),
     ],
 )
-def test_the_form_says_what_is_wrong_with_an_array_and_keeps_its_fields(people, wrong, told):
+def test_invalid_array_form_shows_the_error_and_keeps_its_values(people, wrong, told):
     bob, form = people.client("bob"), make_form_data(type="task") | {"array-indices": "0-3"} | wrong
     assert told in bob.post(SUMMARY, form).context["many_fault"].detail
     answer = bob.post(NEW, form)

@@ -26,7 +26,7 @@ def save_settings(client, **fields):
     return client.post("/settings/", {"section": "connection", **fields})
 
 
-def test_invitation_dialog_asks_once(admin):
+def test_invitation_dialog_asks_for_connection_consent_once(admin):
     Onboarding.objects.all().delete()
     page = admin.get("/peers/").text
     assert QUESTION in page and re.search(r'value="anywhere"\s+checked', page)

@@ -46,7 +46,7 @@ def add_dataset(people, name, owner="bob", state="ready", **audience):
     dataset.versions.create(number=1, state=state, digest=f"{dataset.pk:064x}")
 
 
-def test_form_promises_waiting_only_while_the_box_is_ticked(people, bob):
+def test_form_shows_waiting_only_while_the_queue_box_is_ticked(people, bob):
     form = {"source": json.dumps(make_service_ensemble(1))}
     assert 'name="queue"' not in bob.post(SUMMARY, form).text
     submit_service(people, 2)
@@ -168,7 +168,7 @@ def test_chosen_mounts_are_deployed_and_return_with_deploy_again(people, bob):
         assert expected in page
 
 
-def test_after_offers_visible_jobs_and_arrays_and_mounts_their_results(people, bob):
+def test_after_picker_offers_visible_jobs_and_arrays_and_mounts_their_results(people, bob):
     def after(name):
         return {"after-source": [name, ""], "after-path": ["/in", ""]}
 
@@ -197,7 +197,7 @@ def test_work_with_results_leads_to_a_form_that_mounts_them(bob, grid):
     assert bob.get(link).context["after_picker"].rows[0] == MountRow("prepare", "/in")
 
 
-def test_unfinished_namesakes_are_offered_by_id(bob):
+def test_unfinished_jobs_with_the_same_name_are_offered_by_id(bob):
     for _ in range(2):
         bob.post(NEW, make_form_data(name="twin", command="true"))
     options = bob.get(NEW).context["after_picker"].options

@@ -100,7 +100,7 @@ def test_list_query_count_is_constant(path, people):
     assert len(many) <= len(few) <= 28
 
 
-def test_the_detail_shows_why_it_failed_with_numbers(people):
+def test_detail_page_shows_the_failure_reason_with_resource_numbers(people):
     deployment = people.deploy("bob", status="Failed", reason="no node can take it", reasons=REASONS)
     asked = BidRequest.objects.create(deployment=deployment, request={})
     Bid.objects.create(
@@ -344,7 +344,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
     assert people.client("charlie").get(f"{path}attempts/").status_code == 404
 
 
-def test_the_timeline_shows_one_kind_and_can_be_exported(people):
+def test_timeline_can_be_filtered_by_kind_and_exported(people):
     deployment = people.deploy("bob")
     record_timeline_event(deployment, "notice", "mind the gap")
     path = f"/deployments/{deployment.pk}/details/"
@@ -373,7 +373,7 @@ volumes: {data: {}}
 """
 
 
-def test_the_editor_takes_a_compose_file_and_says_what_differs(people):
+def test_editor_accepts_a_compose_file_and_lists_the_differences_from_compose(people):
     client = people.client("alice")
     told = client.post("/deployments/check/", {"source": COMPOSE}).json()
     assert told["valid"]
@@ -393,7 +393,7 @@ def test_new_version_keeps_the_name_when_run_beside_the_old_one(people):
     assert Deployment.objects.count() == 2
 
 
-def test_a_refused_second_writer_can_be_replaced_on_the_page(people):
+def test_deployment_refused_for_a_volume_in_use_can_replace_the_running_one(people):
     volume = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
     tree = make_ensemble({"db": make_allocation("service", volumes=[volume])}, metadata={"name": "shop"})
     bob, source = people.client("bob"), json.dumps(tree)
@@ -406,7 +406,7 @@ def test_a_refused_second_writer_can_be_replaced_on_the_page(people):
     assert (old.name, new.name, new.predecessors) == ("shop", "shop", [old.pk])
 
 
-def test_lists_show_what_a_deployment_needs_until_it_ends(people):
+def test_lists_show_the_resources_of_a_deployment_until_it_ends(people):
     running, ended = people.deploy(), people.deploy(status="Completed", outcome="completed")
     browser = people.client("bob")
     items = {item["id"]: item for item in browser.get("/api/v1/deployments/").json()["items"]}

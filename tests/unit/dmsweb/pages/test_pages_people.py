@@ -71,7 +71,7 @@ def test_read_only_viewer_is_offered_no_account_actions(people):
     assert people.charlie.is_active
 
 
-def test_onboarding_without_the_capability_names_it(people):
+def test_onboarding_page_names_the_missing_capability(people):
     answer = people.client("bob").get(f"/nodes/{people.node.pk}/onboard/")
     assert answer.status_code == 403
     assert b"/dms/node/onboarding/onboard" in answer.content

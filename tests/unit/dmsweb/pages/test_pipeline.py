@@ -46,7 +46,7 @@ def test_pipeline_ends_at_a_step_that_the_viewer_may_not_see(people):
         assert "confidential" not in page.text and hidden[:8] not in page.text
 
 
-def test_cycles_and_wide_chains_are_bounded(people):
+def test_pipeline_with_cycles_or_many_steps_is_truncated(people):
     first = submit_job(people, "first")
     followers = [submit_job(people, f"job{number}", first) for number in range(STEPS_MAX + 1)]
     Wait.objects.create(deployment_id=first, after=followers[-1], met=True)

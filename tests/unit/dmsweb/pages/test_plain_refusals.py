@@ -55,7 +55,7 @@ def test_validation_errors_contain_no_python_terms(request_types):
     assert not sorted(filter(PYTHON.search, texts))
 
 
-def test_a_wrong_amount_is_described_in_the_terms_of_json():
+def test_invalid_size_error_uses_json_terms():
     with pytest.raises(ValueError, match="not an object"):
         parse_bytes({"size": None})
 

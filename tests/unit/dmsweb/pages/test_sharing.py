@@ -64,7 +64,7 @@ def test_share_change_notifies_the_pages_of_both_users_once(
         assert [groups.count(group) for group in told] == [1, 1]
 
 
-def test_a_refusal_names_the_level(people, shared):
+def test_permission_error_names_the_share_level(people, shared):
     deployment = shared("see")
     with pytest.raises(Refusal, match="charlie may only see it"):
         ask(people.identity("charlie"), SHUTDOWN, ID=deployment.pk)
@@ -106,7 +106,7 @@ def test_page_can_share_and_unshare(people, shared):
     assert b"Stop sharing with charlie" not in client.get(where).content
 
 
-def test_a_team_may_do_no_more_than_the_level(people, shared):
+def test_team_share_is_limited_to_its_level(people, shared):
     alice, bob = people.identity("alice"), people.identity("bob")
     ask(alice, "/dms/organisation/new", Name="lab")
     ask(alice, "/dms/team/new", Name="lab/vision")

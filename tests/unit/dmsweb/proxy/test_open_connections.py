@@ -316,7 +316,9 @@ def volume_ticket(people: Any, site: Identity) -> str:
 
 
 @pytest.mark.parametrize("how", ["grant ended", "blocked"])
-async def test_another_site_loses_its_connections_with_its_right(people: Any, often: None, how: str) -> None:
+async def test_connections_of_another_site_close_when_it_loses_its_right(
+    people: Any, often: None, how: str
+) -> None:
     site, row = await sync_to_async(create_guest_allocation)(people)
     shell = await sync_to_async(ask_allocation)(site, row, "exec", Command=["sh"])
     port = await sync_to_async(ask_allocation)(site, row, "open", Port=HTTP_PORT)
@@ -364,7 +366,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
     await sessions_ended()
 
 
-async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
+async def test_every_socket_and_streaming_response_is_in_the_connection_matrix() -> None:
     sockets = {str(one.pattern) for one in websocket_urlpatterns} - {""}
     files = [path for room in SOURCE_PACKAGES for path in (ROOT / room).rglob("*.py")]
     sources = {str(path.relative_to(ROOT)): path.read_text(encoding="utf-8") for path in files}

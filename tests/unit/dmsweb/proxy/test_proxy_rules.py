@@ -48,7 +48,7 @@ def test_without_a_domain_only_localhost_has_service_host_names() -> None:
     }
 
 
-def test_names_are_short_and_valid() -> None:
+def test_suggested_web_names_are_short_and_valid() -> None:
     assert suggest_web_names("My Lab ü!", "web", 8888) == ["my-lab-u", "my-lab-u-web", "my-lab-u-8888"]
     assert suggest_web_names("漢字", "漢字", 80)[0] == "service"
     assert all(

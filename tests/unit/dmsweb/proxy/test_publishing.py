@@ -85,7 +85,7 @@ def test_next_version_stays_public_after_the_previous_one_is_deleted(people, fir
     assert open_for_strangers() == [second["EnsembleID"]]
 
 
-def test_a_name_that_is_used_again_much_later_is_private(people, first):
+def test_deployment_that_reuses_a_name_much_later_is_private(people, first):
     end(first, timedelta(days=30))
     assert "Public" not in deploy(people)
     assert open_for_strangers() == []

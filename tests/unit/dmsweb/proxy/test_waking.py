@@ -121,7 +121,7 @@ async def test_first_replica_works_off_the_held_requests_while_the_others_start(
     assert await count_responses(shop, requests) == {"web-1": 6}
 
 
-async def test_held_requests_do_not_wait_for_replicas_that_never_come(shop):
+async def test_held_requests_do_not_wait_for_replicas_that_never_start(shop):
     requests = await hold_six_requests(shop, 2, autoscale={"max": 3, "requests": 1})
     await Deployment.objects.aupdate(running_at=timezone.now() - timedelta(minutes=1))
     assert await count_responses(shop, requests) == {"web-1": 6}
@@ -186,7 +186,7 @@ async def test_starting_replica_gets_no_request_and_the_wait_times_out(sleeper, 
     assert not sleeper.heard
 
 
-async def test_a_browser_gets_a_page_with_the_progress(sleeper):
+async def test_browser_gets_a_progress_page_while_the_service_wakes(sleeper):
     answer = await make_visitor().get("/", headers=PAGE)
     assert answer.status_code == 503 and "It is waking up" in answer.text
     assert "It asks its machine for capacity." in answer.text
@@ -268,7 +268,7 @@ async def test_service_token_works_as_bearer_token_and_is_not_forwarded(shop):
     assert not any(token in head for head in shop.heard)
 
 
-async def test_only_a_services_own_bearer_tokens_reach_it(shop):
+async def test_only_bearer_tokens_of_the_service_itself_are_forwarded(shop):
     await run_sync(shop.run, web=make_service())
     token = (await run_sync(shop.ask, verb="open/token/new", EnsembleID="shop", Port=80))["Token"]
     bob = await run_sync(shop.people.identity, name="bob")

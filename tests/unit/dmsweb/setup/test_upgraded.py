@@ -57,7 +57,7 @@ def test_each_upgrade_condition_has_a_step_and_each_release_its_migration() -> N
     }
 
 
-def test_a_new_site_gets_no_steps(home: Home) -> None:
+def test_new_site_gets_no_upgrade_steps(home: Home) -> None:
     assert told(home) == []
 
 

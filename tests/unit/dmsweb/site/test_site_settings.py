@@ -103,7 +103,7 @@ def test_stored_address_and_domain_take_effect_at_once(people):
         ("name", "two words"),
     ],
 )
-def test_one_wrong_value_changes_nothing_and_is_named(people, name, text):
+def test_one_invalid_setting_is_named_and_nothing_is_saved(people, name, text):
     before = ask(people, GET)
     with pytest.raises(Refusal) as refused:
         ask(people, **{"name": "other", "mail_user": "dms", name: text})

@@ -87,7 +87,7 @@ def test_link_rules_apply_in_both_directions_and_only_to_chosen_pairs(cut, slow)
 
 
 @given(LINKS, LINKS)
-def test_healing_leaves_slow_links_slow(cut, slow):
+def test_healing_a_partition_keeps_link_delays(cut, slow):
     links = LinkConditions().with_delay(slow, 20.0).with_cuts(cut)
     assert links.with_cuts(()) == LinkConditions().with_delay(slow, 20.0)
     assert links.with_delay(slow, 0.0) == LinkConditions().with_cuts(cut)

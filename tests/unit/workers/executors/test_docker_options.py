@@ -141,7 +141,7 @@ def test_kept_container_is_not_reused_with_different_rights() -> None:
     assert fingerprint_container(make_request(default_rights=True)) != fingerprint_container(make_request())
 
 
-def test_one_device_can_be_allowed_alone() -> None:
+def test_allowance_can_cover_a_single_device() -> None:
     params = {"image": "app", "devices": ["/dev/dri:/dev/dri", "/dev/sda"]}
     allowed = {"devices /dev/dri"}
     (refused,) = list_execution_violations(params, (), allowed, path="a")
@@ -224,7 +224,7 @@ def test_image_healthcheck_is_converted_to_a_dms_health_check(
     assert state.parse_inspected_container(marks).image_check == found
 
 
-def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
+def test_compose_cpuset_reaches_the_engine_and_requires_a_current_release() -> None:
     ensemble = translate_compose("services: {web: {image: app, cpuset: '0-1'}}").ensemble
     asked = make_request(workload=ensemble.allocations["web"].workload)
     assert container.build_container_document(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"

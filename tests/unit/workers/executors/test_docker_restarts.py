@@ -117,7 +117,7 @@ def detect_cause(started_at: datetime, ended_at: datetime, *, signalled: bool | 
 
 
 @pytest.mark.parametrize(("signalled", "expected"), [(True, Cause.ENGINE_RESTARTED), (False, None)])
-def test_after_a_boot_only_the_marker_says_whether_a_job_was_interrupted(
+def test_after_a_boot_only_the_signal_marker_decides_whether_a_job_was_interrupted(
     signalled: bool, expected: Cause | None
 ) -> None:
     evening = read_boot_time() - timedelta(hours=10)

@@ -74,7 +74,7 @@ def test_continuation_lines_are_joined_and_comments_dropped() -> None:
     assert format_engine_line(one("ENV A=b\\ \\\n\n")) == "ENV A=b"
 
 
-def test_only_the_stages_that_the_result_needs_are_built() -> None:
+def test_only_stages_needed_by_the_target_are_built() -> None:
     text = (
         "ARG V=3\nFROM a AS dev\nFROM b:${V} AS Base\nFROM base AS test\nFROM c AS tools\n"
         "FROM base\nCOPY --from=TOOLS /x /x\nRUN --mount=from=0,target=/y make\n"
@@ -233,7 +233,7 @@ def test_chmod_option_matches_the_chmod_program(tmp_path: Path) -> None:
         path.chmod(0o700)  # or pytest cannot delete it without root
 
 
-def test_an_owner_is_looked_up_in_the_image() -> None:
+def test_chown_owner_is_resolved_in_the_image() -> None:
     tables = ("broken\napp:x:7:8::/:\n", "staff:x:50:\n")
     owners = [resolve_owner_ids(owner, *tables) for owner in ("app", "app:staff", "5", "5:6", "nobody")]
     assert owners == [(7, 8), (7, 50), (5, 5), (5, 6), (0, 0)]

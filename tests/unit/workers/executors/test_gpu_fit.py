@@ -25,7 +25,7 @@ def check_image(image, variables=(), **traits):
     ("image", "capability", "advice"),
     [("pytorch:2.2.1-cuda12.1", "12.0", "CUDA 12.8 or later"), ("vllm:v1-cu130", "6.1", "for CUDA 12")],
 )
-def test_image_without_code_for_the_card_is_refused(image, capability, advice):
+def test_image_without_kernels_for_the_gpu_is_refused(image, capability, advice):
     with pytest.raises(ExecutorError, match=advice):
         check_image(image, compute_capability=capability)
     assert not check_image(image, compute_capability="8.6").notes

@@ -16,13 +16,13 @@ def without_wrappers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
 
 
-def test_session_receives_signal() -> None:
+def test_session_is_signalled_without_python_pidfd_support() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as child:
         assert sessions.signal_session(child.pid, signal.SIGTERM)
         assert child.wait(10) == -signal.SIGTERM
 
 
-def test_descriptor_reports_exit() -> None:
+def test_pidfd_becomes_readable_when_the_process_exits() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         pidfd = syscalls.pidfd_open(child.pid)
         poll = select.poll()

@@ -16,7 +16,7 @@ def entries(chunks: list[bytes]) -> list[tuple[int, bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_lines_do_not_depend_on_the_chunks(seed: int) -> None:
+def test_log_lines_are_independent_of_chunk_boundaries(seed: int) -> None:
     chance = random.Random(seed)
     lines = [STAMP + chance.randbytes(chance.randrange(40)).replace(b"\n", b"") + b"\r\n" for _ in range(9)]
     body = b"".join(lines)

@@ -12,7 +12,7 @@ from iroh import iroh_ffi
 import workers.iroh.binding  # noqa: F401 - the import installs the replacement
 
 
-def test_library_still_copies_byte_by_byte():
+def test_iroh_library_still_has_the_slow_byte_by_byte_copy():
     module = ast.parse(inspect.getsource(iroh_ffi))
     builder = next(node for node in module.body if getattr(node, "name", "") == "_UniffiRustBufferBuilder")
     write = next(node for node in builder.body if getattr(node, "name", "") == "write")

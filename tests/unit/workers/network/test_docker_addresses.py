@@ -65,7 +65,7 @@ def test_an_attempt_does_not_get_the_address_of_one_that_still_runs():
     assert taken(found, "one", first).address != first.address
 
 
-def test_the_engine_chooses_when_the_node_has_no_address():
+def test_engine_assigns_the_address_when_the_pool_has_none():
     assert AddressPool("id").assign_address("one", "web", (), 0) is None
     small = AddressPool("id", "10.0.0.4/30")
     assert [small.assign_address(name, name, (), 0) is None for name in "abc"] == [False, False, True]

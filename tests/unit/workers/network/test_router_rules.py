@@ -122,7 +122,7 @@ def test_old_address_forwards_to_the_newest_unless_it_is_in_use_again():
     assert layout.forwards == (AddressForward(old=first, new=third), AddressForward(old=second, new=third))
 
 
-def test_numbers_differ_even_when_the_range_is_full():
+def test_stable_numbers_are_unique_even_when_the_range_is_full():
     assert sorted(assign_stable_numbers(map(str, range(50)), range(10, 60)).values()) == list(range(10, 60))
 
 

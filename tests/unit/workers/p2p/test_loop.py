@@ -442,7 +442,7 @@ def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
         wait_for(lambda: there.peer_id in here.peers(), timeout_s=25)
 
 
-def test_a_host_that_is_stopped_under_load_ends_without_a_fault():
+def test_host_stopped_under_load_exits_without_an_error():
     with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -566,7 +566,7 @@ def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
         assert states(first)[second.peer_id] == "left"
 
 
-def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
+def test_host_stops_even_if_its_goodbye_is_not_acknowledged(monkeypatch):
     with run_hosts() as make:
         first = make()
         second = make(bootstrap=(first.addresses[0],))

@@ -22,7 +22,7 @@ def unanswered(host: RunningHost) -> int:
     return sum(count for _, what, count in counts if what == "unanswered")
 
 
-def test_each_site_answers_a_broadcast_to_its_author_alone() -> None:
+def test_each_site_replies_to_a_broadcast_only_to_its_sender() -> None:
     with run_hosts() as make:
         here = make()
         others = [make(bootstrap=(here.addresses[0],)) for _ in "ab"]

@@ -27,7 +27,7 @@ def taken(waiting: TopicQueues, count: int) -> list[tuple[bytes, str]]:
     return trio.run(all_of_them)
 
 
-def test_a_flood_on_one_topic_pushes_out_nothing_of_another():
+def test_flood_on_one_topic_evicts_no_message_of_another():
     waiting = TopicQueues(max_length=3)
     assert waiting.put(HELLO, b"hello", "a")
     kept = [waiting.put(DEPLOYMENT, bytes([number]), "flooder") for number in range(10)]

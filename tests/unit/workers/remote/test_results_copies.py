@@ -163,7 +163,7 @@ def test_unchanged_results_renew_the_newest_copy(job):
     assert ResultsCopy.objects.get().taken_at > first.taken_at
 
 
-def test_copy_that_a_successor_was_given_outlives_its_row(job):
+def test_checkpoint_given_to_a_successor_outlives_its_copy_row(job):
     for number in range(3):
         (job.out / "weights").write_bytes(b"%d" % number)
         run_round(job)

@@ -118,7 +118,7 @@ def test_task_completed_before_its_stop_is_not_rerun(monkeypatch):
 
 
 @pytest.mark.django_db
-def test_action_resumes_before_the_thread_that_reported_has_returned(monkeypatch):
+def test_action_can_restart_before_its_previous_thread_has_returned(monkeypatch):
     row, removed, spawned = running("task"), [], []
     exited = Execution(
         row.execution_id, "", row.deployment_id, ExecutionState.EXITED, exit_code=0, cause=Cause.COMPLETED

@@ -86,7 +86,7 @@ def test_any_response_yields_a_check_result(
 @pytest.mark.parametrize(
     "address", ["", "127.0.0.1", "::1", "0.0.0.0", "169.254.169.254", "224.0.0.1", "web", "10.1"]
 )
-def test_addresses_of_no_allocation_are_rejected(address: str) -> None:
+def test_addresses_outside_allocation_bridges_are_rejected(address: str) -> None:
     with pytest.raises(ForeignAddressError):
         require_local_bridge(address)
 

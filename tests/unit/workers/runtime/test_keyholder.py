@@ -72,7 +72,7 @@ def stretched(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return times
 
 
-def test_a_key_is_unlocked_once(
+def test_key_is_decrypted_only_once_while_the_agent_runs(
     home: Home,
     keys: dict[str, tuple[PrivateKey, dict[str, Any]]],
     stretched: list[int],

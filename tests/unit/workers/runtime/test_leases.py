@@ -54,7 +54,7 @@ def renewed() -> bool:
 @pytest.mark.usefixtures("killed")
 @pytest.mark.parametrize("lease_s", [LEASE_S, 0.0, 3_600.0])
 @pytest.mark.parametrize(("silent_s", "late"), [(NUMBERS.job_report_s, False), (LEASE_S / 2, True)])
-def test_a_report_is_sent_only_when_the_task_is_late(
+def test_lease_thread_sends_a_report_only_when_the_periodic_task_is_late(
     keeper: JobLeaseKeeper, lease_s: float, silent_s: float, late: bool
 ) -> None:
     Job.objects.update(lease_s=lease_s)

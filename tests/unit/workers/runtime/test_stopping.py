@@ -119,7 +119,7 @@ def test_interrupted_message_delivery_does_not_count_as_an_attempt() -> None:
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
+def test_interrupted_bidding_round_stays_open_and_blames_no_site() -> None:
     node = factories.make_node()
     deployment = factories.submit_ensemble(
         node, factories.make_owner(), factories.make_ensemble({"one": factories.make_allocation()})

@@ -86,7 +86,7 @@ def test_hub_download_adds_only_the_files_of_the_revision(tmp_path, before):
     assert (tmp_path / ".cache").exists() == bool(before)
 
 
-def test_second_run_resumes_inside_the_file(server, fill, tmp_path):
+def test_second_run_resumes_a_partial_file(server, fill, tmp_path):
     stop_halfway(server, fill)
     fill()
     assert (read_files(tmp_path), server.sent_bytes) == ({"data": DATA}, len(DATA) // 2 + 1)
@@ -140,7 +140,7 @@ def test_wrong_hash_leaves_no_file(server, tmp_path):
     assert read_files(tmp_path) == {}
 
 
-def test_huge_hub_file_comes_in_ranges_and_only_once(server, tmp_path, monkeypatch):
+def test_huge_hub_file_is_downloaded_once_in_ranges(server, tmp_path, monkeypatch):
     monkeypatch.setattr("workers.storage.fetch.web.RANGE_MAX_BYTES", len(DATA) // 8)
     for _ in range(2):
         download_from_hub("hf://lab/model", tmp_path, "", server.url, ())

@@ -58,7 +58,7 @@ def names(store: BundleStore, digest: str) -> dict[str, int]:
     return {entry.path.decode(): entry.mode for entry in store.read_entries(digest)}
 
 
-def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
+def test_git_commit_is_stored_as_a_bundle(address: str, tmp_path: Path) -> None:
     store = BundleStore(tmp_path)
     found = fetch_git_commit(store, Repository.parse(address))
     digest = found.bundle.digest

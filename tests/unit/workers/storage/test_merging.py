@@ -145,7 +145,7 @@ def test_interrupted_merge_can_be_finished_or_rolled_back_from_any_step(tmp_path
     assert steps > 10
 
 
-def test_no_link_of_the_service_is_followed(tmp_path: Path) -> None:
+def test_merge_follows_no_symlink_created_by_the_service(tmp_path: Path) -> None:
     write(outside := tmp_path / "outside", {"a": "old", "b": "old"})
     began = {"sub/a": "old", "sub/b": "old", "file": "old", "mode": "old"}
     links = {"sub": f"->{outside}", ".dms-new": f"->{outside}/a"} | dict.fromkeys(
@@ -159,7 +159,7 @@ def test_no_link_of_the_service_is_followed(tmp_path: Path) -> None:
     assert read(outside) == {"a": "old", "b": "old"} and stat.S_IMODE((outside / "b").stat().st_mode) != 0o777
 
 
-def test_a_new_mode_leaves_the_content_of_the_service(tmp_path: Path) -> None:
+def test_mode_change_keeps_content_written_by_the_service(tmp_path: Path) -> None:
     volume = Volume(tmp_path, {"run": "old"}, {"run": "own"})
     assert volume.merge(volume.bundle({"run": "old"}, run=0o755)) == {"run": "own"}
     assert stat.S_IMODE((volume.path / "run").stat().st_mode) == 0o755 and not volume.told
@@ -191,7 +191,7 @@ def test_new_owners_and_modes_arrive_unless_the_service_has_set_its_own(tmp_path
     assert stat.S_IMODE(volume.path.stat().st_mode) == 0o770 and not volume.told
 
 
-def test_a_missing_folder_is_made_and_no_link_on_its_way_is_followed(tmp_path: Path) -> None:
+def test_missing_folder_is_created_without_following_symlinks(tmp_path: Path) -> None:
     write(outside := tmp_path / "outside", {})
     volume = Volume(tmp_path, {}, {"out": f"->{outside}"})
     ensure_volume_folder(volume.path, "a/b", lambda: None, USER)

@@ -181,7 +181,7 @@ class There:
         self.noted.append(info)
 
 
-def test_an_interrupted_copy_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_results_download_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "get_attempt_folder", lambda allocation, attempt: tmp_path)
     there, row = There(tarfile.TarInfo("out").tobuf() + END), Allocation(attempt=1)
     for _ in range(2):

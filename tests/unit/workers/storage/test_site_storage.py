@@ -176,7 +176,7 @@ def test_storage_can_be_moved_again_and_back_from_an_empty_home(home: Path, shar
 
 
 @pytest.mark.parametrize("writes", [0, 1, 2, 3])
-def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, writes: int) -> None:
+def test_storage_move_resumes_after_a_kill(home: Path, share: Path, monkeypatch, writes: int) -> None:
     digest, task = upload(uploads()), ended_task()
     configure_site_storage(str(share))
     real, left = objects.run_storage_operations, iter(range(writes + 1))

@@ -103,7 +103,7 @@ def test_round_without_concurrent_writes_drops_files_that_the_job_deleted(job):
 
 
 @pytest.mark.parametrize("earlier", [WEIGHTS, b""], ids=["whole", "empty"])
-def test_file_that_is_saved_again_keeps_its_earlier_version(job, earlier):
+def test_file_rewritten_during_the_scan_keeps_its_earlier_version(job, earlier):
     job.write("weights", earlier)
     job.take_snapshot()
     job.write("weights", WEIGHTS[:-1] + b"the start of a longer save")
@@ -169,7 +169,7 @@ def test_log_that_extends_its_earlier_version_is_taken_while_it_grows(job, size)
 
 
 @pytest.mark.parametrize(("content", "is_log"), [(b"epoch 1\n", True), (b"PK\3\4\0\0", False)])
-def test_only_text_that_grows_for_longer_than_a_save_becomes_a_log(job, content, is_log):
+def test_only_text_that_keeps_growing_is_treated_as_a_log(job, content, is_log):
     job.write("busy", content)
     for job.now in (0, NUMBERS.results_save_s - 1):
         assert job.take_snapshot(busy=job.append("busy")) == {}

@@ -107,7 +107,7 @@ def test_limits_end_the_upload_before_its_body_ends(
     assert store.list_bundle_digests() == []
 
 
-def test_damaged_archives_are_refused_or_whole(store: BundleStore) -> None:
+def test_damaged_archive_is_either_refused_or_stored_completely(store: BundleStore) -> None:
     generator = random.Random(get_search_seed())
     files = {"ü" * 60: generator.randbytes(700), "b": b"text"}
     plain = pack_files(*files.items())

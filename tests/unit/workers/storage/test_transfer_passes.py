@@ -303,7 +303,7 @@ def test_sync_resends_a_file_that_changed_with_the_same_mtime(pair: Pair) -> Non
     assert (pair.target / "large").read_bytes()[:2] == b"21"
 
 
-def test_a_sync_without_room_removes_only_a_file_that_it_has_made(pair: Pair) -> None:
+def test_sync_over_quota_removes_only_a_file_that_it_created(pair: Pair) -> None:
     pair.told |= {"act": "upload", "words": ["/"], "room": [2 * MIB, "the quota"]}
     (pair.target / "old").write_bytes(b"1" * 10)
     for name in ("new", "old"):

@@ -90,7 +90,7 @@ def test_volume_sources_that_escape_the_owner_folder_are_refused(tmp_path: Path,
 
 
 @given(st.text(max_size=30))
-def test_no_name_leaves_the_folder(tmp_path_factory: pytest.TempPathFactory, name: str) -> None:
+def test_no_volume_name_escapes_the_owner_folder(tmp_path_factory: pytest.TempPathFactory, name: str) -> None:
     home = tmp_path_factory.getbasetemp() / "volumes-home"
     try:
         folder = made(home, src=name)
@@ -99,7 +99,7 @@ def test_no_name_leaves_the_folder(tmp_path_factory: pytest.TempPathFactory, nam
     assert folder.resolve().parent == get_owner_folder(home, OWNER).resolve()
 
 
-def test_links_are_not_followed(tmp_path: Path) -> None:
+def test_symlinked_volume_folder_is_refused(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     folder = get_owner_folder(tmp_path, OWNER)

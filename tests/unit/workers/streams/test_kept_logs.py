@@ -47,7 +47,7 @@ def test_stdout_and_stderr_are_merged_in_write_order(drawn: list[tuple[int, byte
             assert text(folder, stream, tail=tail) == b"".join(mine[-tail:] if tail else [])
 
 
-def test_since_and_until_cut_by_time(tmp_path: Path) -> None:
+def test_since_and_until_filter_by_time(tmp_path: Path) -> None:
     log = RotatingLog(str(tmp_path / "stdout.log"), 1 << 20)
     for second in range(10):
         log.write(b"line %d\n" % second, (second + 1) * 1000 * MS)
