@@ -64,6 +64,11 @@ class StatedReason(models.Model):
         """The reason, or None if the state needs no explanation."""
         return load_reason(self.reason_code, self.reason_fields, self.reason)
 
+    def set_reason(self, reason: Statement | None) -> None:
+        """Give this instance a reason. The caller saves it."""
+        for column, value in build_reason_columns(reason).items():
+            setattr(self, column, value)
+
 
 def load_reason(code: object, fields: object, text: str) -> Statement | None:
     """Return the statement in the three columns of a reason, or None if they are empty."""

@@ -129,7 +129,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
         row = self.get_object(request, object_id)
         if row is None and "X-Live" in request.headers:
             raise Http404  # the open page then leads to the list and says why
-        page = {"page": build_deployment_page(row)} if row else {}
+        page = {"page": build_deployment_page(row, get_caller_identity(request))} if row else {}
         return super().change_view(request, object_id, form_url, page | (extra_context or {}))
 
     def describe_row(self, row: Deployment) -> str:

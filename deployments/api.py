@@ -22,6 +22,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.open.selectors import Publication, group_publications
 from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.chain.rest import PredecessorNamesMixin
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
@@ -363,7 +364,7 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
         )
 
 
-class DeploymentViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Deployment]):
+class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Deployment]):
     """Deployments: ensembles that were submitted, by you or by those who share them with you."""
 
     capability: ClassVar = {
@@ -517,7 +518,7 @@ class DeploymentViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Deploymen
         return build_paginated_response(self, self.get_object().events.order_by("at", "id"))
 
 
-class EventViewSet(ExportMixin, viewsets.ReadOnlyModelViewSet[DeploymentEvent]):
+class EventViewSet(PredecessorNamesMixin, ExportMixin, viewsets.ReadOnlyModelViewSet[DeploymentEvent]):
     """The timelines of all deployments together."""
 
     capability: ClassVar = "/dms/node/deployment/info"

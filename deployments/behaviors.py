@@ -32,6 +32,7 @@ from deployments.engine.preview import preview_next_step
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.allocation.selectors import list_unresponsive_hosts, load_current_usage
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
@@ -187,6 +188,7 @@ def deployment_status(
 ) -> messages.DeploymentStatusResponse:
     """Return the status of a deployment and the reason for it."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    reveal_predecessors(call.invoker, [deployment])
     return messages.DeploymentStatusResponse(
         status=deployment.status,
         outcome=deployment.outcome or None,
@@ -315,6 +317,8 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
     services = {
         name: spec.get("copy_of") for name, spec in deployment.ensemble["V1"].get("allocations", {}).items()
     }
+    events = list(deployment.events.all())
+    reveal_predecessors(call.invoker, [deployment, *events])
     return messages.DeploymentInfoResponse(
         id=deployment.pk,
         name=deployment.name,
@@ -330,8 +334,16 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
             serialize_allocation(row) | {"service": services.get(row.name) or row.name} for row in instances
         ],
         events=[
-            dict(row) | {"at": row["at"].isoformat()}
-            for row in deployment.events.values("at", "actor", "kind", "text", "code", "fields", "data")
+            {
+                "at": event.at.isoformat(),
+                "actor": event.actor,
+                "kind": event.kind,
+                "text": event.text,
+                "code": event.code,
+                "fields": event.fields,
+                "data": event.data,
+            }
+            for event in events
         ],
         logs=logs,
         usage=_load_usage(call, allocations) if request.include_usage else None,
@@ -401,6 +413,7 @@ def deployment_start(
             deadline_s=request.deadline_s,
             queue=request.queue,
             resume=request.resume,
+            viewer=call.invoker,
             actor=actor,
             name=name,
         )

@@ -25,8 +25,8 @@ from node.actors.rules.shapes import Shaped
 PUBLIC_HELP = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
 )
-REASON_CODE_HELP = "Identifies the reason of the status. Reasons of releases before 0.6 have none."
-REASON_FIELDS_HELP = "The names and figures in the reason of the status."
+REASON_CODE_HELP = "Identifies the reason, for programs. Reasons of releases before 0.6 have none."
+REASON_FIELDS_HELP = "The names and figures in the reason."
 OUTCOME_HELP = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 PULL_HELP = "Ask the registries for the images that the tags name now, and run those."
 AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."

@@ -76,12 +76,10 @@ def was_stopped_by_pause(stop_reason: str, *, sleeping: bool, failure: str) -> b
 
 # Array.reason
 
-STORING_TASKS: Final = "its tasks are being stored"
-
 
 def is_storing_tasks(reason: str) -> bool:
-    """Return whether an array does not have all its tasks yet. Its `held_at` is then the time of the last batch."""
-    return reason == STORING_TASKS
+    """Return whether a reason without a code says that an array does not have all its tasks yet."""
+    return reason == "its tasks are being stored"
 
 
 # Version.source

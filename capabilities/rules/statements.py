@@ -21,6 +21,7 @@ from types import NoneType, UnionType
 from typing import (
     Any,
     ClassVar,
+    Self,
     TypeAlias,
     TypedDict,
     TypeVar,
@@ -31,6 +32,7 @@ from typing import (
 )
 
 JsonValue: TypeAlias = "str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None"
+ValueT = TypeVar("ValueT")
 StatementT = TypeVar("StatementT", bound="Statement")
 
 
@@ -59,7 +61,16 @@ class Statement(ABC):
 
     def list_texts(self) -> list[str]:
         """Return the names and other texts in the fields, at any depth."""
-        return list(_find_texts(self))
+        return [text for text in self.find_values(str) if not isinstance(text, Enum)]
+
+    def find_values(self, value_type: type[ValueT]) -> Iterator[ValueT]:
+        """Yield the values of a type in the fields, at any depth."""
+        return _find_values(self, value_type)
+
+    def replace_values(self, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Self:
+        """Return a copy in which each value of a type is changed, at any depth."""
+        changed: Self = _replace_values(self, value_type, change)
+        return changed
 
 
 STATEMENT_TYPES: dict[str, type[Statement]] = {}
@@ -170,12 +181,25 @@ def _require_type(value: object, expected: type | tuple[type, ...]) -> Any:
     return value
 
 
-def _find_texts(value: object) -> Iterator[str]:
-    if isinstance(value, str) and not isinstance(value, Enum):
+def _find_values(value: object, value_type: type[ValueT]) -> Iterator[ValueT]:
+    if isinstance(value, value_type):
         yield value
     elif isinstance(value, tuple):
         for item in value:
-            yield from _find_texts(item)
+            yield from _find_values(item, value_type)
     elif dataclasses.is_dataclass(value):
         for field in dataclasses.fields(value):
-            yield from _find_texts(getattr(value, field.name))
+            yield from _find_values(getattr(value, field.name), value_type)
+
+
+def _replace_values(value: Any, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Any:
+    if isinstance(value, value_type):
+        return change(value)
+    if isinstance(value, tuple):
+        return tuple(_replace_values(item, value_type, change) for item in value)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        names = (field.name for field in dataclasses.fields(value))
+        return dataclasses.replace(
+            value, **{name: _replace_values(getattr(value, name), value_type, change) for name in names}
+        )
+    return value

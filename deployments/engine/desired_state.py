@@ -14,6 +14,7 @@ from django.db.models import F, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from capabilities.rules.legacy_text import was_stopped_by_pause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -22,9 +23,9 @@ from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.lifecycle.allocation.services.checkpoints import discard_results_for_start
 from deployments.lifecycle.allocation.services.wakeups import wake_nodes
-from deployments.lifecycle.chain.audience import describe_unmet_waits, load_audience
 from deployments.lifecycle.chain.restarts import renew_deployment_waits
-from deployments.lifecycle.chain.waits import unmount_results
+from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
+from deployments.lifecycle.chain.waits import build_waiting_reason, unmount_results
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.placement.bids.services.predecessors import list_pending_predecessors
@@ -217,6 +218,7 @@ def start_ended_deployment(
     changed: bool = False,
     queue: bool = False,
     resume: bool | None = None,
+    viewer: Identity | None = None,
 ) -> list[str]:
     """Start an ended deployment again; return the names of the allocations that start.
 
@@ -227,6 +229,7 @@ def start_ended_deployment(
     changes them. A sleeping deployment waits in the queue for capacity, and with `queue` any other does.
 
     `resume` decides whether jobs continue with their results. By default they do, unless they finished or failed.
+    `viewer` is the person who gets a refusal, if nobody else does.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
@@ -235,7 +238,8 @@ def start_ended_deployment(
             require_queue_capacity(deployment.orchestrator, deployment.owner)
         owner, ensemble = deployment.owner, load_version_ensemble(deployment.version_id)
         partly = bool(chosen) and deployment.allocations.exclude(pk__in=chosen).exists()
-        renew_deployment_waits(deployment, ensemble, partly=partly)
+        with hide_predecessors_in_refusals(deployment, viewer=viewer):
+            renew_deployment_waits(deployment, ensemble, partly=partly)
         if deployment.awaits:  # the results that it had may be gone, and are not needed
             ensemble = unmount_results(ensemble, deployment.waits.all())
         require_deployable(owner, deployment.orchestrator, ensemble, NameOwners.parse(deployment.name_owners))
@@ -279,9 +283,18 @@ def start_ended_deployment(
             deployment.running_at = now
             mark_awake([deployment])
         if deployment.awaits:
-            deployment.reason = describe_unmet_waits(deployment.waits.all(), load_audience(deployment))
+            deployment.set_reason(build_waiting_reason(deployment.waits.all()))
         deployment.save(
-            update_fields=["attempt", "queue_wanted", "queue_until", "running_at", "predecessors", "reason"]
+            update_fields=[
+                "attempt",
+                "queue_wanted",
+                "queue_until",
+                "running_at",
+                "predecessors",
+                "reason",
+                "reason_code",
+                "reason_fields",
+            ]
         )
 
         action_text = "woke it" if deployment.asleep_at else "started it again"

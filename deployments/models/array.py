@@ -7,13 +7,16 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.rules import legacy_text
+from capabilities.statement_columns import StatedReason
 from deployments.models.deployment import ARRAY_SERIES_PREFIX, Deployment
 from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState, build_enum_choices
+from deployments.statements.arrays import ArrayStoringTasks
 from node.models import Node
 
 
-class Array(Recorded):
+class Array(StatedReason, Recorded):
     """A job array: one ensemble that runs as a separate task for each index.
 
     running -> completed | failed | cancelled, when no task is left and all its deployments have ended.
@@ -21,6 +24,8 @@ class Array(Recorded):
     """
 
     not_recorded = (
+        "reason_code",
+        "reason_fields",
         "name_owners",
         "ensemble",
         "running",
@@ -186,12 +191,19 @@ class Array(Recorded):
         return self.total - self.running - self.done - self.failed - self.cancelled
 
     @property
+    def is_storing_tasks(self) -> bool:
+        """Whether it does not have all its tasks yet. `held_at` is then the time of the last batch."""
+        if self.reason_code is None:
+            return legacy_text.is_storing_tasks(self.reason)
+        return self.reason_code == ArrayStoringTasks.code
+
+    @property
     def ended(self) -> bool:
         """Whether no task runs or waits."""
         return self.state != ArrayState.RUNNING
 
 
-class ArrayTask(models.Model):
+class ArrayTask(StatedReason):
     """One index of an array. Each attempt is a deployment, and the latest one determines the state.
 
     waiting -> queued -> running -> done | failed | cancelled. A retry returns the task to waiting.

@@ -6,6 +6,8 @@ from datetime import datetime
 
 from django.db import models
 
+from deployments.statements.waits import Predecessor
+
 
 class Wait(models.Model):
     """A dependency of one deployment or array on the end of another, which may be deleted in the meantime.
@@ -81,6 +83,13 @@ class Wait(models.Model):
         default=False,
         help_text="Whether the predecessor has ended as required and the results are stored.",
     )
+    # It may be null, so that SQLite adds it without copying the table.
+    refusals = models.JSONField(
+        "failure reasons",
+        null=True,
+        blank=True,
+        help_text="Why the dependency could not be satisfied. Shown only to people who see the predecessor.",
+    )
 
     class Meta:
         verbose_name = "dependency"
@@ -99,6 +108,11 @@ class Wait(models.Model):
     def condition(self) -> str:
         """The required end of the predecessor, in words."""
         return "has ended" if self.any_end else "has succeeded"
+
+    @property
+    def predecessor(self) -> Predecessor:
+        """The reference to the predecessor that statements store."""
+        return Predecessor(wait_id=self.pk, any_end=self.any_end)
 
     def is_met_by(self, key: str, ended_at: datetime | None) -> bool:
         """Return whether the dependency was met by the run with this id and end time."""

@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.statement_columns import StatedReason
 from deployments.models.deployment import SCHEDULE_SERIES_PREFIX
 from deployments.placement.consent.rules import Machines
 from deployments.rules.states import RunState, build_enum_choices
@@ -257,7 +258,7 @@ class Schedule(Recorded):
         return Timing(self.when, "", self.time_zone, IfRunning(self.if_running), IfMissed(self.if_missed))
 
 
-class ScheduleRun(models.Model):
+class ScheduleRun(StatedReason):
     """The result of one due time.
 
     waiting -> started | skipped | refused, or missed at once. It is `started` in the transaction that stores its

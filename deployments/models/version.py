@@ -231,7 +231,7 @@ class Hook(Recorded):
         return f"hook of {self.deployment_id[:8]}"
 
 
-class HookCall(models.Model):
+class HookCall(StatedReason):
     """One request to a hook.
 
     waiting -> applying -> applied | unchanged | failed, or back to waiting for a retry. A request that needs no

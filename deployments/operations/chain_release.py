@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -11,15 +12,9 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.rules.legacy_text import is_storing_tasks
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.chain.audience import (
-    WAIT_FAILED,
-    WAITS_MET,
-    choose_event_text,
-    describe_unmet_waits,
-    load_audience,
-)
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
 from deployments.lifecycle.chain.selectors import (
     ChainedWork,
@@ -29,6 +24,7 @@ from deployments.lifecycle.chain.selectors import (
 from deployments.lifecycle.chain.waits import (
     are_results_gone,
     build_never_met_refusal,
+    build_waiting_reason,
     has_ended,
     has_succeeded,
     mount_results,
@@ -53,6 +49,13 @@ from deployments.services.timeline import (
 )
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
+from deployments.statements.waits import (
+    ReleaseRefused,
+    ReleaseWaitsForCapacity,
+    ReleaseWaitsForStorage,
+    WaitFailed,
+    WaitsMet,
+)
 from deployments.submission import gate
 from node.storage.rules import UNAVAILABLE
 from node.wake import enqueue_on_commit
@@ -68,24 +71,44 @@ def advance_waiting_work(key: str, has_pending_output: PendingOutputCheck, gathe
     waits, waiter = list(list_waits_by_waiter(key)), find_chained_work(key)
     if not waits or waiter is None:
         return
-    is_releasing = False
-    try:
-        for wait in waits:
+    for wait in waits:
+        try:
             _update_wait(waiter, wait)
             if not wait.met:
                 _try_meet_wait(wait, waiter.owner, has_pending_output, gather)
-        is_releasing = all(wait.met for wait in waits)
-        if is_releasing:
-            _release(waiter, waits)
-        else:
-            _set_reason(waiter, describe_unmet_waits(waits, load_audience(waiter)))
+        except Refusal as refusal:
+            _handle_refusal(waiter, refusal, wait)
+            return
+    if reason := build_waiting_reason(waits):
+        _set_reason(waiter, reason)
+        return
+    try:
+        _release(waiter, waits)
     except Refusal as refusal:
-        if refusal.code in TRANSIENT_CODES:
-            _set_reason(waiter, f"it waits for capacity: {refusal.detail}")
-        elif refusal.code == UNAVAILABLE:
-            _set_reason(waiter, f"it waits: {refusal.detail}")
-        else:
-            _fail(waiter, f"it cannot start: {refusal.detail}", names_predecessor=not is_releasing)
+        _handle_refusal(waiter, refusal)
+
+
+def _handle_refusal(waiter: ChainedWork, refusal: Refusal, wait: Wait | None = None) -> None:
+    """Let work go on waiting if the cause may pass, and fail it otherwise. `wait` is the one that was refused."""
+    if refusal.code in TRANSIENT_CODES:
+        _set_reason(waiter, ReleaseWaitsForCapacity(refusal.detail))
+    elif refusal.code == UNAVAILABLE:
+        _set_reason(waiter, ReleaseWaitsForStorage(refusal.detail))
+    elif wait is None:
+        _fail(waiter, ReleaseRefused(refusal.detail))
+    else:
+        _fail(waiter, WaitFailed(replace(wait.predecessor, refusal_index=_store_refusal(wait, refusal))))
+
+
+@transaction.atomic
+def _store_refusal(wait: Wait, refusal: Refusal) -> int:
+    """Keep a refusal with its wait, because it tells of the predecessor. Return its place in `Wait.refusals`."""
+    row = Wait.objects.filter(pk=wait.pk)
+    refusals: list[str] = row.select_for_update().values_list("refusals", flat=True).first() or []
+    if refusal.detail not in refusals:
+        refusals.append(refusal.detail)
+        row.update(refusals=refusals)
+    return refusals.index(refusal.detail)
 
 
 def _update_wait(waiter: ChainedWork, wait: Wait) -> None:
@@ -150,7 +173,7 @@ def _list_result_sources(work: ChainedWork) -> list[tuple[str, Allocation]]:
 def _lock_waiter(waiter: ChainedWork) -> ChainedWork | None:
     """Return the row of a waiter, locked until the transaction ends; None if it no longer waits."""
     row: ChainedWork | None = type(waiter).objects.select_for_update(no_key=True).filter(pk=waiter.pk).first()
-    storing = row is not None and is_storing_tasks(row.reason)
+    storing = isinstance(row, Array) and row.is_storing_tasks
     return row if not storing and list_waits_by_waiter(waiter.pk).exists() else None
 
 
@@ -159,7 +182,8 @@ def _release(waiter: ChainedWork, waits: Sequence[Wait]) -> None:
     row = _lock_waiter(waiter)
     if isinstance(row, Array):
         row.ensemble = serialize_ensemble(mount_results(deserialize_ensemble(row.ensemble), waits))
-        row.awaits, row.reason = None, ""
+        row.awaits = None
+        row.set_reason(None)
         arrays.save_and_wake_array(row)
     elif row is not None:
         _release_deployment(row, waits, timezone.now())
@@ -183,21 +207,20 @@ def _release_deployment(deployment: Deployment, waits: Sequence[Wait], now: date
     waited = now - load_last_start_time(deployment)
     Deployment.objects.filter(pk=deployment.pk).update(
         awaits=None,
-        reason="",
         updated_at=now,
         deadline_at=deployment.deadline_at + waited,
         queue_until=deployment.queue_until and deployment.queue_until + waited,
+        **build_reason_columns(None),
     )
-    text = choose_event_text(deployment, WAITS_MET, ", and ".join(map(str, waits)))
-    record_timeline_event(deployment, EventKind.NOTICE, text, code=WAITS_MET)
+    record_timeline_event(deployment, EventKind.NOTICE, WaitsMet(tuple(wait.predecessor for wait in waits)))
     broadcast_deployment_change(deployment)
     enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
 
 
 @transaction.atomic
-def _set_reason(waiter: ChainedWork, reason: str) -> None:
-    if waiter.reason != reason and (row := _lock_waiter(waiter)):
-        type(row).objects.filter(pk=row.pk).update(reason=reason)
+def _set_reason(waiter: ChainedWork, reason: Statement) -> None:
+    if waiter.reason_statement != reason and (row := _lock_waiter(waiter)):
+        type(row).objects.filter(pk=row.pk).update(**build_reason_columns(reason))
         if isinstance(row, Array):
             arrays.broadcast_array_change(row)
         else:
@@ -205,14 +228,12 @@ def _set_reason(waiter: ChainedWork, reason: str) -> None:
 
 
 @transaction.atomic
-def _fail(waiter: ChainedWork, reason: str, *, names_predecessor: bool) -> None:
+def _fail(waiter: ChainedWork, reason: Statement) -> None:
     """Fail a waiter. It keeps its waits, so it waits again if somebody starts it again."""
     row = _lock_waiter(waiter)
-    if row is not None and names_predecessor:
-        reason = choose_event_text(row, WAIT_FAILED, reason)
     if isinstance(row, Array):
         row.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
-        row.reason = reason
+        row.set_reason(reason)
         arrays.save_and_wake_array(row)
     elif row is not None:
-        request_deployment_stop(row, reason, failed=True, code=WAIT_FAILED if names_predecessor else "")
+        request_deployment_stop(row, reason, failed=True)

@@ -12,10 +12,12 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.fields.json import KT
 from django.utils import timezone
 
+from capabilities.models import Identity
 from deployments.access.open.probes import PROBES
 from deployments.access.open.routes import resolve_service_name
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.version.selectors import find_readable_ensemble, load_sleep_timeout_s
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
 from deployments.pages.change.progress import (
@@ -82,8 +84,12 @@ class DeploymentPage:
     `load_bid_round_page`.
     """
 
-    def __init__(self, deployment: Deployment, query: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, deployment: Deployment, viewer: Identity, query: Mapping[str, str] | None = None
+    ) -> None:
+        reveal_predecessors(viewer, [deployment])
         self.deployment = deployment
+        self._viewer = viewer
         self._query = query or {}
         self.kind = self._query.get("event", "")
         self._names = SiteNames()
@@ -156,7 +162,9 @@ class DeploymentPage:
     @cached_property
     def events(self) -> list[DeploymentEvent]:
         """The newest events, the oldest of them first."""
-        return list(self.deployment.events.order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
+        events = list(self.deployment.events.order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
+        reveal_predecessors(self._viewer, events)
+        return events
 
     @cached_property
     def events_total(self) -> int:
@@ -405,9 +413,9 @@ class DeploymentPage:
         )
 
 
-def build_deployment_page(deployment: Deployment) -> DeploymentPage:
+def build_deployment_page(deployment: Deployment, viewer: Identity) -> DeploymentPage:
     """Return the data for a page of `deployment` that takes no query."""
-    return DeploymentPage(deployment)
+    return DeploymentPage(deployment, viewer)
 
 
 def _has_standby_round(deployment: Deployment) -> bool:

@@ -16,6 +16,7 @@ from capabilities.services import can_see_all_deployments
 from deployments.access.open.rules import SLEEPING
 from deployments.access.open.selectors import Publication, group_publications
 from deployments.lifecycle.array_selectors import arrays_visible_to
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
 from deployments.pages.arrays.lines import (
     ARRAY_DISPLAY_STATE,
@@ -34,7 +35,7 @@ PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
     *("created_at", "queued_at", "awaits", "waits_for_machine", "asleep_at", "off_hours_at", "running_at"),
-    *("team_id", "team_level", "owner__name", "owner__did"),
+    *("reason_code", "reason_fields", "team_id", "team_level", "owner__name", "owner__did"),
 )
 FILTER_PARAMETERS = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
@@ -320,6 +321,9 @@ def load_deployment_listing(identity: Identity, query: Mapping[str, str]) -> Dep
     pages.count = totals.get(status, 0) if status in SHOWN_STATES else sum(totals.values())
     page = pages.get_page(query.get("page", "1"))
     shown = _load_mixed_rows([key for _, key in page]) if mixed else build_deployment_rows(list(page))
+    reveal_predecessors(
+        identity, (row.array if isinstance(row, ArrayLine) else row.deployment for row in shown)
+    )
     return DeploymentListing(shown, page, totals, search, status, owner, site, sort)
 
 

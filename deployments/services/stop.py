@@ -9,6 +9,8 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.remote.services.parts import push_desired_to_parts
@@ -28,7 +30,7 @@ ADVANCE_TASK = "workers.tasks.orchestrate.advance"
 
 @transaction.atomic(savepoint=False)
 def request_deployment_stop(
-    deployment: Deployment, text: str, *, actor: str = "", failed: bool = False, code: str = ""
+    deployment: Deployment, text: Statement | str, *, actor: str = "", failed: bool = False, code: str = ""
 ) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
@@ -54,10 +56,13 @@ def request_deployment_stop(
     return requested
 
 
-def request_deployment_failure(deployment: Deployment, reason: str) -> int:
+def request_deployment_failure(deployment: Deployment, reason: Statement | str) -> int:
     """Wish that a deployment ends as Failed, unless its end is wanted already. The caller wakes the engine."""
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
-    return running.update(desired=Desired.STOP, failure=reason, reason=reason)
+    failure = PlainText(reason) if isinstance(reason, str) else reason
+    return running.update(
+        desired=Desired.STOP, **build_reason_columns(failure, "failure"), **build_reason_columns(failure)
+    )
 
 
 def stop_overdue_deployments(node: Node, now: datetime) -> int:

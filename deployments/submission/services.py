@@ -21,8 +21,7 @@ from deployments.access.open.claims import claim_web_addresses, require_unclaime
 from deployments.access.open.publishing import transfer_publications
 from deployments.access.subnet.home_routers import find_sites_behind_routers, list_home_router_warnings
 from deployments.billing.cost.services.coverage import require_contract_capacity, require_usable_contracts
-from deployments.lifecycle.chain.audience import Audience, describe_unmet_waits
-from deployments.lifecycle.chain.waits import build_waits
+from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
 from deployments.lifecycle.content.services import resolve_image_tags
 from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, is_affected_by_restrictions
 from deployments.lifecycle.rights.services import list_restriction_warnings, resolve_container_rights
@@ -200,7 +199,6 @@ def submit_deployment(
             demand=demand.document(),
             on_demand=config.on_demand,
             awaits=True if waits else None,
-            reason=describe_unmet_waits(waits, Audience(team.pk if team else None)),
             queue_wanted=queue,
             queue_until=queue_until,
             deadline_at=now + timedelta(seconds=deadline_s),
@@ -211,7 +209,10 @@ def submit_deployment(
             deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status
         )
         record_affected_work(deployment.pk)
-        deployment.waits.add(*waits, bulk=False)
+        if waits:
+            deployment.waits.add(*waits, bulk=False)
+            deployment.set_reason(build_waiting_reason(waits))
+            deployment.save(update_fields=["reason", "reason_code", "reason_fields"])
         generate_missing_secrets(deployment, config, now)
         claim_web_addresses(deployment, config)
         record_version_notices(deployment, config, default_notices, submitted.parsed)

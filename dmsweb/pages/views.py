@@ -13,6 +13,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.people.join_requests import list_managed_join_requests
 from deployments.lifecycle.array_selectors import arrays_visible_to
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
@@ -63,6 +64,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         unfinished += list(ended[: SHOWN - len(unfinished)])
     # Up to half of the events only repeat another.
     lines = list_latest_events(identity, 2 * SHOWN) if invocation.can_invoke(identity, INFO) else []
+    reveal_predecessors(identity, [*unfinished, *(line.array for line in newest), *lines])
     # The same queries read the deployments of the table and those that only an event names.
     others = {line.deployment for line in lines} - set(unfinished)
     rows = build_deployment_rows([*unfinished, *others])

@@ -14,7 +14,6 @@ from deployments.access.sharing.teams import (
     require_permitted_team,
     set_deployment_team,
 )
-from deployments.lifecycle.chain.audience import hide_predecessor_names
 from deployments.models import Deployment, Sharing
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
@@ -75,7 +74,6 @@ def _set_person_level(
         broadcast_rights_change(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)
-        hide_predecessor_names(deployment)
         record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         broadcast_deployment_change(deployment)
 

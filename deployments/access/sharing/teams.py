@@ -13,7 +13,6 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, is_root
 from capabilities.token.rules.chains import covered
 from deployments.access.exec.ssh_logins import recheck_ssh_logins
-from deployments.lifecycle.chain.audience import hide_predecessor_names
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
@@ -126,7 +125,6 @@ def set_deployment_team(
         broadcast_rights_change(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
         Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
         deployment.team, deployment.team_level = team, level
-        hide_predecessor_names(deployment)
         text = f"shared with the team {team}" if team else "no longer shared with a team"
         record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         broadcast_deployment_change(deployment)

@@ -47,6 +47,7 @@ def start_version_change(
     canary: int = 0,
     deadline_s: float | None = None,
     resume: bool = False,
+    viewer: Identity | None = None,
 ) -> Update | None:
     """Make `version` the desired version on behalf of the user `name`, and return the update that rolls it out.
 
@@ -109,6 +110,7 @@ def start_version_change(
             deadline_s=deadline_s,
             changed=True,
             resume=resume or None,
+            viewer=viewer,
         )
     else:
         _broadcast_and_advance(deployment)

@@ -135,7 +135,9 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     rows = rows or [get_allocation_by_name(deployment, "")]  # which says that it was not placed
     _require_price_within_limit(call, deployment)
     if deployment.status in states.TERMINAL:
-        start_ended_deployment(deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now)
+        start_ended_deployment(
+            deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now, viewer=call.invoker
+        )
     else:
         request_ordered_restart(rows, actor=actor, name=name)
     return AllocationRestartResponse(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.chain.audience import STALE_RESULTS, choose_event_text
+from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
 from deployments.lifecycle.chain.selectors import ChainedWork
 from deployments.lifecycle.chain.waits import are_results_gone, build_never_met_refusal, reopen_wait
@@ -13,6 +13,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.waits import ResultsOutdated, WaitsAgain, describe_resubmission
 
 
 def renew_array_waits(array: Array) -> None:
@@ -41,7 +42,9 @@ def renew_deployment_waits(deployment: Deployment, ensemble: Ensemble, *, partly
         return
     for wait, predecessor in outdated:
         reopen_wait(deployment, wait, predecessor)
-    deployment.allocations.update(desired=Desired.RETIRE, desired_reason="it waits for other work again")
+    deployment.allocations.update(
+        desired=Desired.RETIRE, **build_reason_columns(WaitsAgain(), "desired_reason")
+    )
     deployment.awaits = True
     deployment.save(update_fields=["awaits"])
 
@@ -71,21 +74,14 @@ def _record_stale_results(service: Deployment) -> None:
         except Refusal:  # several later runs are under way
             is_current = False
         if not is_current:
-            text = f"it keeps the results of an earlier run of {wait.name}; {_describe_replacement(wait)}"
-            record_timeline_event(
-                service, EventKind.NOTICE, choose_event_text(service, STALE_RESULTS, text), code=STALE_RESULTS
-            )
+            record_timeline_event(service, EventKind.NOTICE, ResultsOutdated(wait.predecessor, wait.path))
 
 
 def _make_outdated_refusal(deployment: Deployment, wait: Wait, *, keeps_containers: bool) -> Refusal:
     text = f"{deployment.name} does not have the current results of {wait.name}"
     if keeps_containers:
         text += ", and its kept container cannot mount others"
-        hint = _describe_replacement(wait)
+        hint = describe_resubmission(wait.name, wait.path)
     else:
         hint = f"start all of it: {DMS} start {deployment.pk[:8]}"
     return Refusal("results_outdated", text, status=409, hint=hint)
-
-
-def _describe_replacement(wait: Wait) -> str:
-    return f"to get the new ones: {DMS} deploy --replace --after {wait.name}:{wait.path}"

@@ -21,6 +21,7 @@ from deployments.lifecycle.chain.selectors import (
     list_open_waits,
     list_waits_by_waiter,
 )
+from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
 from deployments.messages import After
 from deployments.models import Array, Deployment, Wait
 from deployments.rules.outcomes import Outcome
@@ -28,6 +29,7 @@ from deployments.rules.states import ArrayState
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import FileSpec
+from deployments.statements.waits import WaitsForPredecessors
 from deployments.storage.files.services import get_upload_store
 from deployments.submission.submitted_file import parse_submitted_file
 
@@ -71,6 +73,12 @@ def build_waits(owner: Identity, name: str, ensemble: Ensemble, requested: Seque
             serialize_ensemble(_add_result_mounts(ensemble, waits))
         ).parsed.require_ensemble()
     return waits
+
+
+def build_waiting_reason(waits: Iterable[Wait]) -> WaitsForPredecessors | None:
+    """Return the reason of work that has these stored waits; None if all are met."""
+    unmet = tuple(wait.predecessor for wait in waits if not wait.met)
+    return WaitsForPredecessors(unmet) if unmet else None
 
 
 def reopen_wait(waiter: ChainedWork, wait: Wait, predecessor: ChainedWork) -> None:
@@ -194,10 +202,12 @@ def mount_results(ensemble: Ensemble, waits: Sequence[Wait]) -> Ensemble:
     return replace(ensemble, allocations=specs)
 
 
-def remount_awaited_results(deployment: Deployment, ensemble: Ensemble) -> Ensemble:
+def remount_awaited_results(
+    deployment: Deployment, ensemble: Ensemble, *, viewer: Identity | None
+) -> Ensemble:
     """Return the next version of a deployment with the results that it has waited for, which its file does not name.
 
-    Raise Refusal if needed results are gone.
+    Raise Refusal, in words for `viewer`, if needed results are gone.
     """
     waits = list(deployment.waits.exclude(bundle=""))
     if not waits:
@@ -210,7 +220,8 @@ def remount_awaited_results(deployment: Deployment, ensemble: Ensemble) -> Ensem
                 f"the results of {wait.name}, which {deployment.name} has at {wait.path}, are no longer kept"
             )
             hint = f"submit it anew: {DMS} deploy --replace --after {wait.name}:{wait.path}"
-            raise Refusal("files_missing", text, status=409, hint=hint)
+            with hide_predecessors_in_refusals(deployment, viewer=viewer):
+                raise Refusal("files_missing", text, status=409, hint=hint)
     if mounting != ensemble:
         parse_submitted_file(serialize_ensemble(mounting))  # not every executor can mount them
     return mounting

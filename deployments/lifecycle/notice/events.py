@@ -16,6 +16,7 @@ from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.notice import rules
 from deployments.lifecycle.notice.last_seen import was_viewed_since
 from deployments.lifecycle.notice.rules import INCIDENT_GAP, AllocationFailure
@@ -124,6 +125,7 @@ def _describe_failure(deployment: Deployment) -> str:
     if failed := list(deployment.allocations.filter(status=AllocationStatus.FAILED).defer("spec")):
         return rules.describe_failures([_build_failure(instance) for instance in failed])
     if deployment.failure and (stop_request := _find_stop_request(deployment)):
+        reveal_predecessors(deployment.owner, [stop_request])
         return f"Cause: {stop_request.text}."
     if deployment.running_at is None:
         checks = {reason.get("check", "") for reason in deployment.reasons}

@@ -7,11 +7,12 @@ import uuid
 from django.db import models
 from django.utils import timezone
 
+from capabilities.statement_columns import StatedReason
 from deployments.rules.states import TransferState, build_enum_choices
 from node.backup.models import Snapshot
 
 
-class Transfer(models.Model):
+class Transfer(StatedReason):
     """The copying of a volume to a node, which may be its own if the copy has another name.
 
     copying -> caught_up -> finishing -> done. Each of the first three may end as failed or cancelled.

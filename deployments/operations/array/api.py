@@ -12,6 +12,8 @@ from rest_framework.response import Response
 
 from capabilities.caller import get_caller_identity
 from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
+from deployments.lifecycle.chain.rest import PredecessorNamesMixin
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.models import Array
 from deployments.operations.array.behaviors import PATH, serialize_tasks
 from deployments.operations.array.rules.grid import ParameterGrid
@@ -42,6 +44,8 @@ class ArraySerializer(serializers.ModelSerializer[Array]):
             "status",
             "state",
             "reason",
+            "reason_code",
+            "reason_fields",
             "total",
             "waiting",
             "running",
@@ -67,6 +71,8 @@ class ArrayTaskSerializer(serializers.Serializer[object]):
     tries = serializers.IntegerField()
     exit_code = serializers.IntegerField(allow_null=True)
     reason = serializers.CharField(help_text="Why its last try did not complete.")
+    reason_code = serializers.CharField(allow_null=True, help_text=REASON_CODE_HELP)
+    reason_fields = serializers.DictField(allow_null=True, help_text=REASON_FIELDS_HELP)
     deployment = serializers.CharField(help_text="The id of its last try; empty before the first.")
     allocations = serializers.ListField(
         child=serializers.CharField(), help_text="They have its logs and results."
@@ -74,7 +80,7 @@ class ArrayTaskSerializer(serializers.Serializer[object]):
     machine = serializers.CharField()
 
 
-class ArrayViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Array]):
+class ArrayViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnlyModelViewSet[Array]):
     """Arrays: tasks that run once for each index, line or combination of a grid."""
 
     capability: ClassVar = {"list": "/dms/node/deployment/list/arrays", "": INFO}

@@ -7,10 +7,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
 from deployments.access.sharing.teams import require_permitted_team
 from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Allocation, Array, ArrayTask
 from deployments.operations.array import messages
 from deployments.operations.array.feeder import NEW, require_array_price_approval
@@ -77,14 +79,14 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     array = submit_array(
         owner=call.invoker, node=call.node, submitted=submitted, tasks=tasks, options=options, now=call.now
     )
-    return messages.ArrayResponse(array=_serialize_array(array))
+    return messages.ArrayResponse(array=_serialize_array(array, call.invoker))
 
 
 @recovers(f"{PATH}/new")
 def _recover_array_new(request: messages.NewArrayRequest, work_id: str) -> messages.ArrayResponse:
     if (array := Array.objects.filter(pk=work_id).first()) is None:
         raise not_found("array", work_id)
-    return messages.ArrayResponse(array=_serialize_array(array))
+    return messages.ArrayResponse(array=_serialize_array(array, array.owner))
 
 
 @recovers(f"{PATH}/delete")
@@ -111,7 +113,7 @@ def _require_deploy_right(call: Call) -> None:
 def array_cancel(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
     """Cancel the tasks of an array that wait, and stop those that run. Logs and results stay."""
     array = get_array(call.invoker, request.id, to=call.path)
-    return messages.ArrayResponse(array=_serialize_array(cancel_array(array, by=call.invoker)))
+    return messages.ArrayResponse(array=_serialize_array(cancel_array(array, by=call.invoker), call.invoker))
 
 
 @behavior(
@@ -138,9 +140,9 @@ def array_retry(call: Call, request: messages.RetryRequest) -> messages.RetryRes
     ):
         require_array_price_approval(array, resized or parse_submitted_file(array.ensemble))
     array, retried = retry_array(
-        array, agreed=agreed, resized=resized.parsed.require_ensemble() if resized else None
+        array, by=call.invoker, agreed=agreed, resized=resized.parsed.require_ensemble() if resized else None
     )
-    return messages.RetryResponse(array=_serialize_array(array), again=retried)
+    return messages.RetryResponse(array=_serialize_array(array, call.invoker), again=retried)
 
 
 def _resize_ensemble(array: Array, request: messages.RetryRequest) -> SubmittedFile | None:
@@ -177,7 +179,7 @@ def array_delete(call: Call, request: messages.ArrayRequest) -> messages.ArrayRe
     """Delete an ended array with the logs and results of its tasks."""
     array = get_array(call.invoker, request.id, to=call.path)
     delete_array(array, actor=call.invoker.did)
-    return messages.ArrayResponse(array=_serialize_array(array))
+    return messages.ArrayResponse(array=_serialize_array(array, call.invoker))
 
 
 @behavior(
@@ -189,7 +191,7 @@ def array_list(call: Call, request: messages.ArrayListRequest) -> messages.Array
     if request.running:
         rows = rows.filter(state=ArrayState.RUNNING)
     page = rows[request.offset : request.offset + request.limit]
-    return messages.ArrayListResponse(arrays=[_serialize_array(row) for row in page], total=rows.count())
+    return messages.ArrayListResponse(arrays=_serialize_arrays(list(page), call.invoker), total=rows.count())
 
 
 @behavior(
@@ -205,19 +207,30 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
         rows = rows.filter(state__in=request.states)
     specs = deserialize_ensemble(array.ensemble).allocations.values()
     return messages.ArrayInfoResponse(
-        array=_serialize_array(array),
+        array=_serialize_array(array, call.invoker),
         results={spec.name: list(spec.results) for spec in specs},
         tasks=serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
     )
 
 
-def _serialize_array(array: Array) -> messages.ArrayView:
+def _serialize_array(array: Array, viewer: Identity) -> messages.ArrayView:
+    return _serialize_arrays([array], viewer)[0]
+
+
+def _serialize_arrays(arrays: Sequence[Array], viewer: Identity) -> list[messages.ArrayView]:
+    reveal_predecessors(viewer, arrays)
+    return [_build_array_view(array) for array in arrays]
+
+
+def _build_array_view(array: Array) -> messages.ArrayView:
     return messages.ArrayView(
         id=array.pk,
         name=array.name,
         owner=str(array.owner),
         state=ArrayState(array.state),
         reason=array.reason,
+        reason_code=array.reason_code,
+        reason_fields=array.reason_fields,
         total=array.total,
         waiting=array.waiting,
         running=array.running,
@@ -246,6 +259,8 @@ def serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[mes
             tries=task.tries,
             exit_code=task.exit_code,
             reason=task.reason,
+            reason_code=task.reason_code,
+            reason_fields=task.reason_fields,
             deployment=task.deployment_id or "",
             allocations=list(placed[task.deployment_id]),
             machine=", ".join(dict.fromkeys(placed[task.deployment_id].values())),

@@ -18,9 +18,10 @@ from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import is_storing_tasks
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import cache_reads
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.sharing.teams import require_owner_permission
 from deployments.lifecycle.allocation.services.checkpoints import find_last_copy
 from deployments.models import Allocation, Array, ArrayTask, Deployment
@@ -43,6 +44,7 @@ from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.statements.arrays import ArrayStalled
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
@@ -62,7 +64,7 @@ def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetim
         array = lock_array(key)
         if array is None or array.ended:
             return
-        if is_storing_tasks(array.reason):
+        if array.is_storing_tasks:
             if now - (array.held_at or now) > timedelta(seconds=NUMBERS.deployment_deadline_s):
                 array.delete()  # the process that stored it has died, and nobody was told of the array
             return
@@ -79,7 +81,7 @@ def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetim
             require_array_price_approval(array, submitted)
         _submit_tasks(key, submitted, slots, now)
     except Refusal as refusal:
-        _record_hold_reason(key, refusal.detail)
+        _record_hold_reason(key, PlainText(refusal.detail))
 
 
 def require_array_price_approval(array: Array, submitted: SubmittedFile) -> None:
@@ -105,7 +107,8 @@ def _sync_and_count_slots(array: Array, has_pending_output: PendingOutputCheck, 
         array.held_at = array.held_at or now
     if waits and (reason := _find_give_up_reason(array, idle=not in_progress, now=now)):
         waiting.update(state=TaskState.CANCELLED)
-        array.reason, waits, changed = reason, False, True
+        array.set_reason(reason)
+        waits, changed = False, True
     if changed:
         recount_array_tasks(array)
     tries = Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED)
@@ -129,25 +132,26 @@ def _snapshot_state(array: Array) -> tuple[object, ...]:
     return array.state, array.started_at, array.held_at
 
 
-def _find_give_up_reason(array: Array, *, idle: bool, now: datetime) -> str:
-    """Return why the tasks that wait are given up, or ""."""
+def _find_give_up_reason(array: Array, *, idle: bool, now: datetime) -> Statement | None:
+    """Return why the tasks that wait are given up, if they are."""
     try:
         require_owner_permission(array.owner, array.team, NEW)
     except Refusal as refusal:
-        return refusal.detail
+        return PlainText(refusal.detail)
     if not idle:
-        return ""
+        return None
     if array.started_at is None and array.next_at is not None:
-        return array.reason  # no task has ever found a machine
+        return array.reason_statement  # no task has ever found a machine
     if array.held_at is not None and now > array.held_at + timedelta(seconds=NUMBERS.queue_wait_s):
-        return f"no task could start since {array.held_at:%Y-%m-%d %H:%M} UTC: {array.reason}"
-    return ""
+        return ArrayStalled(since=array.held_at, cause=array.reason_statement)
+    return None
 
 
 def _finish_array(array: Array, now: datetime) -> None:
     array.ended_at = now
     if array.done == array.total:
-        array.state, array.reason = ArrayState.COMPLETED, ""
+        array.state = ArrayState.COMPLETED
+        array.set_reason(None)
     elif array.stopping or not (array.failed or array.reason):
         array.state = ArrayState.CANCELLED
     else:
@@ -215,7 +219,7 @@ def _mark_queued(array: Array, tasks: Sequence[ArrayTask]) -> None:
     rows = ArrayTask.objects.filter(pk__in=[task.pk for task in tasks])
     rows.update(state=TaskState.QUEUED, tries=F("tries") + 1, next_at=None)
     if array.reason:
-        Array.objects.filter(pk=array.pk).update(reason="")
+        Array.objects.filter(pk=array.pk).update(**build_reason_columns(None))
     broadcast_array_change(array)
     enqueue_on_commit(ADVANCE_TASK, *(task.deployment_id for task in tasks), queue="orchestrator")
 
@@ -264,9 +268,9 @@ def _map_last_checkpoints(deployment_id: str) -> dict[str, str]:
 
 
 @transaction.atomic
-def _record_hold_reason(key: str, reason: str) -> None:
+def _record_hold_reason(key: str, reason: Statement) -> None:
     """Note why no further task starts now. The end of a task, or the next sweep, tries again."""
     array = lock_array(key)
-    if array is not None and not (array.ended or array.stopping) and array.reason != reason:
-        Array.objects.filter(pk=key).update(reason=reason)
+    if array is not None and not (array.ended or array.stopping) and array.reason_statement != reason:
+        Array.objects.filter(pk=key).update(**build_reason_columns(reason))
         broadcast_array_change(array)

@@ -9,7 +9,16 @@ from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.chain.rules import AFTER_MAX
-from deployments.messages import AFTER_HELP, AGREED_HELP, MACHINES_HELP, ON_HELP, UPLOAD_HELP, After
+from deployments.messages import (
+    AFTER_HELP,
+    AGREED_HELP,
+    MACHINES_HELP,
+    ON_HELP,
+    REASON_CODE_HELP,
+    REASON_FIELDS_HELP,
+    UPLOAD_HELP,
+    After,
+)
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.states import ArrayState, TaskState
@@ -77,6 +86,8 @@ class ArrayView(Message):
     owner: str = Field(alias="Owner")
     state: ArrayState = Field(alias="State")
     reason: str = Field(alias="Reason", description="Why no further task starts now, or why it was given up.")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     total: int = Field(alias="Total")
     waiting: int = Field(alias="Waiting")
     running: int = Field(alias="Running")
@@ -99,6 +110,8 @@ class TaskView(Message):
     tries: int = Field(alias="Tries")
     exit_code: int | None = Field(None, alias="ExitCode")
     reason: str = Field(alias="Reason", description="Why its last try did not complete.")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     deployment: str = Field(alias="Deployment", description="The id of its last try; empty before the first.")
     allocations: list[str] = Field(
         alias="Allocations", description="The ids under which the log and the results of that try are served."

@@ -15,13 +15,13 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import require_free_disk
-from capabilities.rules.legacy_text import STORING_TASKS, is_storing_tasks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.lifecycle.chain.audience import describe_unmet_waits, load_audience
+from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.chain.restarts import renew_array_waits
 from deployments.lifecycle.chain.selectors import list_open_waits
-from deployments.lifecycle.chain.waits import build_waits
+from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
+from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
 from deployments.messages import After
 from deployments.models import Array, ArrayTask, Deployment
 from deployments.operations.array.rules.tasks import ArrayTaskSet, require_only_tasks
@@ -36,6 +36,7 @@ from deployments.services.series import wake_array
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.arrays import ArrayCancelled, ArrayStoringTasks
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.submission.references import resolve_name_owners
@@ -103,12 +104,12 @@ def submit_array(
             agreed=options.agreed,
             total=len(tasks.lines),
             created_at=now,
-            reason=STORING_TASKS,
             held_at=now,
             awaits=True if waits else None,
             name_owners=name_owners.document(),
             grid=list(tasks.grid.axes),
             ensemble=serialize_ensemble(ensemble),
+            **build_reason_columns(ArrayStoringTasks()),
         )
         array.waits.add(*waits, bulk=False)
     waiting = list(tasks.lines.items())
@@ -123,12 +124,10 @@ def submit_array(
 @transaction.atomic
 def _store_tasks(array: Array, tasks: Sequence[tuple[int, str]], *, last: bool) -> None:
     """Store a portion of a new array's tasks. The array starts with the last one."""
-    array.reason, array.held_at = (
-        (describe_unmet_waits(array.waits.all(), load_audience(array)), None)
-        if last
-        else (STORING_TASKS, timezone.now())
-    )
-    if not Array.objects.filter(pk=array.pk).update(reason=array.reason, held_at=array.held_at):
+    reason = build_waiting_reason(array.waits.all()) if last else ArrayStoringTasks()
+    array.set_reason(reason)
+    array.held_at = None if last else timezone.now()
+    if not Array.objects.filter(pk=array.pk).update(held_at=array.held_at, **build_reason_columns(reason)):
         raise Refusal(
             "busy", "the site was too slow to store the tasks", status=503, hint="submit them again"
         )
@@ -161,9 +160,9 @@ def lock_array(key: str) -> Array | None:
 def _lock_stored_array(array: Array) -> Array:
     if (row := lock_array(array.pk)) is None:
         raise not_found("array", array.name)
-    if is_storing_tasks(row.reason):
+    if row.is_storing_tasks:
         raise Refusal(
-            "array_not_ended", f"{row.name}: {STORING_TASKS}", status=409, hint="try again in a moment"
+            "array_not_ended", f"{row.name}: {ArrayStoringTasks()}", status=409, hint="try again in a moment"
         )
     return row
 
@@ -179,7 +178,8 @@ def cancel_array(array: Array, *, by: Identity) -> Array:
             status=409,
             hint="nothing is left to stop",
         )
-    array.stopping, array.reason = True, f"cancelled by {by}"
+    array.stopping = True
+    array.set_reason(ArrayCancelled(str(by)))
     array.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
     for row in Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED):
         request_deployment_stop(row, f"its array was cancelled by {by}", actor=by.did)
@@ -187,7 +187,9 @@ def cancel_array(array: Array, *, by: Identity) -> Array:
 
 
 @transaction.atomic
-def retry_array(array: Array, *, agreed: bool, resized: Ensemble | None = None) -> tuple[Array, int]:
+def retry_array(
+    array: Array, *, by: Identity, agreed: bool, resized: Ensemble | None = None
+) -> tuple[Array, int]:
     """Let the failed and cancelled tasks wait again, with all their retries. Return the array and their number.
 
     All tasks that start from now on run the ensemble `resized`, if there is one.
@@ -209,12 +211,10 @@ def retry_array(array: Array, *, agreed: bool, resized: Ensemble | None = None) 
     if array.ended:
         _require_array_quota(array.owner, 0)
         array.started_at = None
-    renew_array_waits(array)
-    array.state, array.stopping, array.reason = (
-        ArrayState.RUNNING,
-        False,
-        describe_unmet_waits(array.waits.all(), load_audience(array)),
-    )
+    with hide_predecessors_in_refusals(array, viewer=by):
+        renew_array_waits(array)
+    array.state, array.stopping = ArrayState.RUNNING, False
+    array.set_reason(build_waiting_reason(array.waits.all()))
     array.next_at = array.held_at = array.ended_at = None
     if resized is not None:
         require_within_limits(array.owner, compute_demand(resized), resized.max_runtime_s)

@@ -8,6 +8,8 @@ from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Array, ArrayTask, Deployment, Part
 from deployments.operations.array.rules.tries import (
     TaskTry,
@@ -19,6 +21,7 @@ from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
 from deployments.rules.states import TASK_IN_PROGRESS, TaskState
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.arrays import TaskMachineLost
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import Node, Peer
 from node.workers.selectors import find_silence_start
@@ -26,7 +29,7 @@ from node.workers.selectors import find_silence_start
 # Says whether the log or the results of an ended allocation are still on their way to this node.
 PendingOutputCheck = Callable[[Allocation], bool]
 REASON_MAX = 1_000
-# The fields of a task that `_apply_verdict` may change.
+# The fields of a task that `_apply_verdict` may change, besides its reason.
 VERDICT_FIELDS = (
     "state",
     "deployment_id",
@@ -36,7 +39,6 @@ VERDICT_FIELDS = (
     "next_at",
     "exit_code",
     "ended_at",
-    "reason",
 )
 
 
@@ -50,18 +52,23 @@ def sync_task_states(
     )
     placed = _load_ended_or_lost_instances([task.deployment for task in tasks if task.deployment], now)
     keys_by_change = defaultdict[frozenset[tuple[str, object]], list[int]](list)
+    keys_by_reason = defaultdict[Statement | None, list[int]](list)
     for task in tasks:
         if task.deployment is None:
             task_try, instances = TaskTry(status=states.COMPLETED), []
         else:
             instances = placed[task.deployment.pk]
             task_try = _build_try(task.deployment, instances, has_pending_output, now)
-        before = _read_verdict_fields(task)
+        before, reason_before = _read_verdict_fields(task), task.reason_statement
         _apply_verdict(array, task, task_try, instances, now)
         if change := _read_verdict_fields(task) - before:
             keys_by_change[change].append(task.pk)
+        if task.reason_statement != reason_before:
+            keys_by_reason[task.reason_statement].append(task.pk)
     for change, keys in keys_by_change.items():
         ArrayTask.objects.filter(pk__in=keys).update(**dict(change))
+    for reason, keys in keys_by_reason.items():
+        ArrayTask.objects.filter(pk__in=keys).update(**build_reason_columns(reason))
     return [task for task in tasks if task.state in TASK_IN_PROGRESS], bool(keys_by_change)
 
 
@@ -152,17 +159,20 @@ def _apply_verdict(
         return
     codes = [row.exit_code for row in instances if row.exit_code is not None]
     task.exit_code = max(codes, key=abs, default=None)
-    task.reason = deployment.reason[:REASON_MAX]
+    is_too_long = len(deployment.reason) > REASON_MAX
+    task.set_reason(PlainText(deployment.reason[:REASON_MAX]) if is_too_long else deployment.reason_statement)
     task.ended_at = None if task.state == TaskState.WAITING else deployment.completed_at or now
     if verdict is TryVerdict.FAILED:
         task.next_at = now + timedelta(seconds=compute_retry_pause_s(array.retry_pause_s, task.failures))
     elif verdict is TryVerdict.LOST and task_try.lost:
-        task.reason, task.exit_code = f"its machine {task_try.lost} was lost", None
+        task.set_reason(TaskMachineLost(task_try.lost))
+        task.exit_code = None
         if deployment.status not in states.TERMINAL:
             request_deployment_stop(deployment, f"{task.reason}: this try no longer counts")
     elif verdict is TryVerdict.UNPLACED:
         # The next task would fare no better, so the array pauses. A try that never ran has nothing to keep.
-        array.reason = array.reason if array.stopping else task.reason
+        if not array.stopping:
+            array.set_reason(task.reason_statement)
         array.next_at = now + timedelta(seconds=NUMBERS.array_unplaced_pause_s)
         task.deployment, task.tries = None, task.tries - 1
         delete_ended_deployments([deployment.pk], actor="")

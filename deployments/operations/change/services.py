@@ -82,6 +82,11 @@ class VersionChange:
     overrides: Overrides | None = None
     kept_options: tuple[str, ...] = ()
 
+    @property
+    def viewer(self) -> Identity | None:
+        """The only reader of a refusal. A change without a file may come from a hook, which keeps it for others."""
+        return self.author if self.parsed else None
+
 
 def load_stored_file(deployment: Deployment, version: Version) -> StoredFile:
     """Return a version with the settings that options have overridden."""
@@ -112,7 +117,7 @@ def build_version_change(
     ensemble = adopt_running_names(ensemble, wanted)
     if guest:
         transfer_uploads_to_owner(deployment, author, ensemble)
-    ensemble = remount_awaited_results(deployment, ensemble)
+    ensemble = remount_awaited_results(deployment, ensemble, viewer=author if parsed else None)
     # A rollback, a hook and scaling bring no file, so nobody has written the names again.
     name_owners = resolve_name_owners(
         owner, ensemble, NameOwners.parse(deployment.name_owners), reapplied=parsed is not None and not guest
@@ -185,6 +190,7 @@ def apply_version_change(
                     now=now,
                     deadline_s=deadline_s,
                     resume=resume or None,
+                    viewer=change.viewer,
                 )
                 if ensemble.timing.hours:
                     schedule_running_hours(deployment, ensemble)
@@ -221,6 +227,7 @@ def apply_version_change(
             canary=canary,
             deadline_s=deadline_s,
             resume=resume,
+            viewer=change.viewer,
         )
         record_version_notices(
             deployment,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Any
 
 from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
-from deployments.messages import DeploymentRequest
+from capabilities.statement_columns import build_reason_columns
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP, DeploymentRequest
 from deployments.models import Deployment, Hook, HookCall
 from deployments.operations.hook.selectors import (
     HOOK,
@@ -50,6 +52,8 @@ class HookCallEntry(Message):
     state: str = Field(alias="State", description=", ".join(HookCall.State.values))
     version: int | None = Field(None, alias="Version", description="The version that it has made.")
     reason: str = Field(alias="Reason")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
 
 
 class HookEntry(Message):
@@ -164,7 +168,7 @@ def _serialize_hook(hook: Hook, now: datetime, calls: int) -> HookEntry:
                 remote_addr=row.remote_addr,
                 state=row.state,
                 version=row.version,
-                reason=held if row.due_at and held else row.reason,
+                **build_reason_columns(held if row.due_at and held else row.reason_statement),
             )
             for row in hook.calls.all()[:calls]
         ],

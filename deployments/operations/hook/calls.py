@@ -10,11 +10,13 @@ from django.db import transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText, Statement
 from deployments.access.open.rules import hash_access_secret
 from deployments.models import Hook, HookCall
 from deployments.operations.hook.rules import HookEvent
 from deployments.operations.hook.selectors import find_hook_refusal, map_repository_origins
 from deployments.services.timeline import broadcast_deployment_change
+from deployments.statements.hook_calls import HookCallRedundant, HookDeliveryRepeated
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 APPLY_TASK: Final = "workers.tasks.orchestrate.hook"
@@ -47,11 +49,13 @@ def accept_hook_call(hook: Hook, event: HookEvent, *, remote_addr: str, now: dat
     call = HookCall(hook=hook, at=now, event=event.words, delivery=event.delivery)
     call.remote_addr = remote_addr[:64]
     if refusal is not None:
-        call.state, call.reason = State.FAILED, refusal.detail
-    elif reason := _describe_duplicate(hook, event) or event.find_ignore_reason(
+        call.state = State.FAILED
+        call.set_reason(PlainText(refusal.detail))
+    elif reason := _find_duplicate_reason(hook, event) or event.find_ignore_reason(
         {origin.ref for origin in map_repository_origins(hook.deployment).values()}, hook.workflow
     ):
-        call.state, call.reason = State.IGNORED, reason
+        call.state = State.IGNORED
+        call.set_reason(reason)
     else:
         call.due_at = now
     in_limit = CALL_RATE_LIMIT.spend(str(hook.pk), needs=1) is not None
@@ -61,7 +65,8 @@ def accept_hook_call(hook: Hook, event: HookEvent, *, remote_addr: str, now: dat
         if refusal is not None:
             raise refusal
         if call.due_at is not None:
-            call.state, call.reason, call.due_at = State.IGNORED, "a call that waits brings its commit", None
+            call.state, call.due_at = State.IGNORED, None
+            call.set_reason(HookCallRedundant())
         return call
     with transaction.atomic():
         if not Hook.objects.select_for_update(no_key=True).filter(pk=hook.pk).exists():
@@ -75,7 +80,7 @@ def accept_hook_call(hook: Hook, event: HookEvent, *, remote_addr: str, now: dat
     return call
 
 
-def _describe_duplicate(hook: Hook, event: HookEvent) -> str:
+def _find_duplicate_reason(hook: Hook, event: HookEvent) -> Statement | None:
     """Say so if the sender has delivered the event before. One that came to nothing may be tried again."""
     taken = hook.calls.filter(delivery=event.delivery).exclude(state__in=(State.IGNORED, State.FAILED))
-    return "it repeats an earlier delivery" if event.delivery and taken.exists() else ""
+    return HookDeliveryRepeated() if event.delivery and taken.exists() else None

@@ -6,7 +6,6 @@ arrive during a try wait for another one, because the try may have fetched befor
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -17,7 +16,9 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText, Statement
 from capabilities.services import record_audit_entry
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import Hook, HookCall
 from deployments.operations.change.preview import require_change_price_approval
 from deployments.operations.change.selectors import UPDATE
@@ -26,6 +27,12 @@ from deployments.operations.hook.next_version import build_hook_change, find_rol
 from deployments.operations.hook.selectors import HELD, find_hook_refusal
 from deployments.rules import states
 from deployments.services.timeline import broadcast_deployment_change, build_deployment_path
+from deployments.statements.hook_calls import (
+    HookCallApplied,
+    HookTriesUsedUp,
+    HookWouldUndoRollback,
+    format_commits,
+)
 from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_causes_resolved_except, notify_person
@@ -56,7 +63,7 @@ def process_hook_calls(hook_id: int) -> None:
     newest = pending[0]
     calls = hook.calls.filter(pk__in=[call.pk for call in pending])
     if newest.tries >= NUMBERS.hook_tries:
-        _fail(hook, calls, newest, "no try has come to its end; the site's log may say why")
+        _fail(hook, calls, newest, HookTriesUsedUp())
         return
     pause = timedelta(seconds=NUMBERS.hook_retry_s * 4**newest.tries)
     calls.update(state=State.APPLYING, tries=F("tries") + 1, due_at=now + pause)
@@ -67,11 +74,12 @@ def process_hook_calls(hook_id: int) -> None:
     except Interrupted:
         _requeue_calls(hook, calls)
     except Refusal as refusal:
+        reason = PlainText(refusal.detail_with_hint.replace("\0", ""))
         if refusal.code in TRANSIENT_CODES and newest.tries + 1 < NUMBERS.hook_tries:
-            calls.update(state=State.WAITING, reason=refusal.detail_with_hint, due_at=timezone.now() + pause)
+            calls.update(state=State.WAITING, due_at=timezone.now() + pause, **build_reason_columns(reason))
             broadcast_deployment_change(hook.deployment)
         else:
-            _fail(hook, calls, newest, refusal.detail_with_hint)
+            _fail(hook, calls, newest, reason)
 
 
 def _try_apply(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
@@ -80,12 +88,7 @@ def _try_apply(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
         raise refusal
     change, commits = build_hook_change(hook)
     if number := find_rolled_back_version(change):
-        _finish_calls(
-            hook,
-            calls,
-            State.IGNORED,
-            f"it would bring back what version {number} had, which was rolled back",
-        )
+        _finish_calls(hook, calls, State.IGNORED, HookWouldUndoRollback(number))
         return True
     require_change_price_approval(change, agreed=False)
     with transaction.atomic():
@@ -97,21 +100,17 @@ def _try_apply(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
             return False
         if refusal := find_hook_refusal(current_hook, now := timezone.now()):
             raise refusal
-        ended, commit_text = deployment.status in states.TERMINAL, _format_commits(commits)
-        note = "; ".join(filter(None, (f"by its hook, {newest.event}", commit_text)))
+        ended = deployment.status in states.TERMINAL
+        note = "; ".join(filter(None, (f"by its hook, {newest.event}", format_commits(commits))))
         version = apply_version_change(change, now=now, note=note[:200])
+        reason = HookCallApplied(tuple(commits), restarts=ended) if commits or ended else None
         if version is None and not ended:
-            _finish_calls(hook, calls, State.UNCHANGED, commit_text)
+            _finish_calls(hook, calls, State.UNCHANGED, reason)
         else:
-            reason = "; ".join(filter(None, (commit_text, "it starts again" if ended else "")))
             _finish_calls(hook, calls, State.APPLIED, reason, version.number if version else None)
             _audit(hook, newest, AuditEntry.Outcome.ALLOWED)
         mark_causes_resolved_except(Kind.FAILED, keys=(), prefix=f"hook:{hook.pk}:")
     return True
-
-
-def _format_commits(commits: Sequence[str]) -> str:
-    return ", ".join(f"commit {commit[:12]}" for commit in commits)
 
 
 def _requeue_calls(hook: Hook, calls: QuerySet[HookCall]) -> None:
@@ -121,22 +120,22 @@ def _requeue_calls(hook: Hook, calls: QuerySet[HookCall]) -> None:
 
 
 def _finish_calls(
-    hook: Hook, calls: QuerySet[HookCall], state: str, reason: str, version: int | None = None
+    hook: Hook, calls: QuerySet[HookCall], state: str, reason: Statement | None, version: int | None = None
 ) -> None:
-    calls.update(state=state, reason=reason.replace("\0", ""), version=version, due_at=None)
+    calls.update(state=state, version=version, due_at=None, **build_reason_columns(reason))
     broadcast_deployment_change(hook.deployment)
 
 
 @transaction.atomic
-def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: str) -> None:
+def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: Statement) -> None:
     """Settle calls as failed, and tell the maker each cause once until a call works. The sender was told of success."""
     _finish_calls(hook, calls, State.FAILED, reason)
-    _audit(hook, newest, AuditEntry.Outcome.REFUSED, reason)
+    _audit(hook, newest, AuditEntry.Outcome.REFUSED, reason.describe())
     deployment = hook.deployment
     notify_person(
         deployment.owner if find_hook_refusal(hook, timezone.now()) else hook.maker,
         Kind.FAILED,
-        key=f"hook:{hook.pk}:{fingerprint_errors(reason)}",
+        key=f"hook:{hook.pk}:{fingerprint_errors(reason.describe())}",
         title=f"The hook of {deployment.name} could not apply it",
         text="The deployment stays as it was. The hook's calls have the reason.",
         path=f"{build_deployment_path(deployment.pk)}settings/",

@@ -11,6 +11,14 @@ from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import parse_qs
 
+from capabilities.rules.statements import Statement
+from deployments.statements.hook_calls import (
+    HookEventIrrelevant,
+    HookRefNotFollowed,
+    HookWaitsForWorkflow,
+    Irrelevance,
+)
+
 HEADS: Final = "refs/heads/"
 TAGS: Final = "refs/tags/"
 SHOWN_MAX: Final = 64
@@ -20,15 +28,15 @@ SHOWN_MAX: Final = 64
 class HookEvent:
     """The cause of a request. `ref` is the branch or tag that it concerns, and `default` the repository's own.
 
-    `idle` says why it can bring nothing new. `delivery` is the sender's id, which a repeat keeps. `workflow` has the
-    name and the file of a workflow that has run.
+    `irrelevance` says why it can bring nothing new. `delivery` is the sender's id, which a repeat keeps. `workflow`
+    has the name and the file of a workflow that has run.
     """
 
     sender: str = ""
     kind: str = ""
     ref: str = ""
     default: str = ""
-    idle: str = ""
+    irrelevance: Irrelevance | None = None
     delivery: str = ""
     workflow: tuple[str, ...] = ()
 
@@ -38,23 +46,23 @@ class HookEvent:
         subject = f"{self.kind} of {_shorten_ref(self.ref)}" if self.ref else self.kind
         return f"{self.sender}: {subject}" if self.sender else "a plain request"
 
-    def find_ignore_reason(self, followed: Collection[str], workflow: str = "") -> str:
-        """Say why it changes nothing; empty if it may. `followed` has the refs of the deployment's repositories.
+    def find_ignore_reason(self, followed: Collection[str], workflow: str = "") -> Statement | None:
+        """Say why it changes nothing; None if it may. `followed` has the refs of the deployment's repositories.
 
         An empty ref stands for the default branch, which a deployment without repositories follows, too. If the
         hook names a `workflow`, no other counts, and no push: it comes before the workflow has run.
         """
-        if self.idle:
-            return self.idle
+        if self.irrelevance:
+            return HookEventIrrelevant(self.irrelevance)
         if workflow and (self.ref or self.workflow) and workflow not in self.workflow:
-            return f"the hook waits for the workflow {workflow}"
+            return HookWaitsForWorkflow(workflow)
         if not self.ref:
-            return ""
+            return None
         wanted = {ref or self.default for ref in followed or [""]}
         # A sender that does not name its default branch may mean it, and a needless look does no harm.
         if "" in wanted or any(self.ref in (ref, HEADS + ref, TAGS + ref) for ref in wanted):
-            return ""
-        return f"the deployment follows only {', '.join(sorted(map(_shorten_ref, wanted)))}"
+            return None
+        return HookRefNotFollowed(tuple(sorted(map(_shorten_ref, wanted))))
 
 
 def parse_hook_event(headers: Mapping[str, str], body: bytes) -> HookEvent:
@@ -72,7 +80,7 @@ def _parse_github_event(kind: str, document: object) -> HookEvent:
     event = HookEvent("GitHub", kind, default=_get_nested_text(document, "repository", "default_branch"))
     match kind:
         case "ping":
-            return replace(event, idle="the hook works; a ping changes nothing")
+            return replace(event, irrelevance=Irrelevance.PING)
         case "push":
             return _add_push_details(event, document)
         case "workflow_run":
@@ -88,11 +96,11 @@ def _parse_github_event(kind: str, document: object) -> HookEvent:
             return HookEvent("Forgejo", kind, ref=ref, default=default, workflow=(file,))
         case "package" | "registry_package":
             return (
-                replace(event, idle="the package is deleted")
+                replace(event, irrelevance=Irrelevance.PACKAGE_DELETED)
                 if _get_nested_text(document, "action") == "deleted"
                 else event
             )
-    return replace(event, idle="only pushes, workflow runs and packages count")
+    return replace(event, irrelevance=Irrelevance.OTHER_GITHUB_EVENT)
 
 
 def _parse_gitlab_event(kind: str, document: object) -> HookEvent:
@@ -106,7 +114,7 @@ def _parse_gitlab_event(kind: str, document: object) -> HookEvent:
                 _get_nested_text(document, "object_attributes", key) for key in ("ref", "name", "status")
             )
             return _ignore_unless_success(replace(event, ref=ref, workflow=(name,)), status)
-    return replace(event, idle="only pushes and pipelines count")
+    return replace(event, irrelevance=Irrelevance.OTHER_GITLAB_EVENT)
 
 
 def _parse_registry_event(document: object) -> HookEvent:
@@ -129,19 +137,19 @@ def _parse_registry_event(document: object) -> HookEvent:
     return (
         HookEvent("a registry", "push")
         if tagged
-        else HookEvent("a registry", "report", idle="only the push of a tag counts")
+        else HookEvent("a registry", "report", irrelevance=Irrelevance.OTHER_REGISTRY_EVENT)
     )
 
 
 def _add_push_details(event: HookEvent, document: object) -> HookEvent:
     if not (ref := _get_nested_text(document, "ref")):
-        return replace(event, idle="its body names no branch or tag")
+        return replace(event, irrelevance=Irrelevance.NO_REF)
     deleted = set(_get_nested_text(document, "after")) == {"0"}
-    return replace(event, ref=ref, idle="the push has deleted it" if deleted else "")
+    return replace(event, ref=ref, irrelevance=Irrelevance.REF_DELETED if deleted else None)
 
 
 def _ignore_unless_success(event: HookEvent, status: str) -> HookEvent:
-    return event if status == "success" else replace(event, idle="it has not ended with success")
+    return event if status == "success" else replace(event, irrelevance=Irrelevance.UNSUCCESSFUL)
 
 
 def _parse_body(body: bytes) -> object:

@@ -10,6 +10,7 @@ from django.db.models import Q
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from capabilities.services import authorize
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Deployment, Hook
@@ -18,6 +19,7 @@ from deployments.rules import states
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import describe_access_denial
 from deployments.spec.formats.repository import Repository
+from deployments.statements.hook_calls import HookWaitsForStart, HookWaitsForUpdate
 from deployments.storage.files.services import find_bundle_origin
 
 HOOK: Final = f"{UPDATE}/hook"
@@ -47,11 +49,11 @@ def list_repository_addresses(deployment: Deployment) -> list[str]:
     return sorted({origin.address for origin in map_repository_origins(deployment).values()})
 
 
-def find_hook_hold_reason(hook: Hook) -> str:
-    """Say why the calls of a hook wait for its deployment; empty if they do not."""
+def find_hook_hold_reason(hook: Hook) -> Statement | None:
+    """Say why the calls of a hook wait for its deployment; None if they do not."""
     if not Hook.objects.filter(HELD, pk=hook.pk).exists():
-        return ""
-    return "an update is under way" if hook.deployment.update_id else "the deployment is stopped"
+        return None
+    return HookWaitsForUpdate() if hook.deployment.update_id else HookWaitsForStart()
 
 
 def find_hook_refusal(hook: Hook, now: datetime) -> Refusal | None:

@@ -11,6 +11,7 @@ from rest_framework import serializers
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.models import Schedule
 from deployments.operations.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.operations.schedule.entries import ALL_RUNS, RUNS_IN_A_LINE, serialize_schedules
@@ -27,6 +28,8 @@ class ScheduleRunSerializer(serializers.Serializer[object]):
     status = serializers.CharField(source="state")
     state = StateField()
     reason = serializers.CharField()
+    reason_code = serializers.CharField(allow_null=True, help_text=REASON_CODE_HELP)
+    reason_fields = serializers.DictField(allow_null=True, help_text=REASON_FIELDS_HELP)
     asked_by = serializers.CharField(help_text="The person who ran it by hand; empty: the clock.")
     deployment = serializers.CharField(help_text="The id of its deployment, while that is kept.")
     took_s = serializers.FloatField(allow_null=True)

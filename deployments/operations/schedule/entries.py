@@ -7,11 +7,13 @@ from datetime import datetime
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import Schedule, ScheduleRun
 from deployments.operations.schedule.messages import RunEntry, ScheduleEntry
 from deployments.operations.schedule.selectors import load_latest_runs
 from deployments.rules.states import RunState
 from deployments.spec.ensemble.model import IfMissed, IfRunning
+from deployments.statements.schedule_runs import RunWaitsForTurn
 from node.pages.rules.states import derive_display_state
 from node.periodic.hours import WeeklyHours
 from node.periodic.rules import Recurrence
@@ -66,14 +68,18 @@ def serialize_schedule_run(run: ScheduleRun) -> RunEntry:
     """Return a run, with the state and the reason of its deployment if it has one."""
     deployment = run.deployment
     if deployment is None or deployment.delete_wanted:
-        reason = run.reason or ("it waits for its turn" if run.state == RunState.WAITING else "")
-        return RunEntry(due_at=run.due_at, state=run.state, reason=reason, asked_by=run.asked_by)
+        reason = run.reason_statement or (RunWaitsForTurn() if run.state == RunState.WAITING else None)
+        return RunEntry(
+            due_at=run.due_at, state=run.state, asked_by=run.asked_by, **build_reason_columns(reason)
+        )
     return RunEntry(
         due_at=run.due_at,
         state=derive_display_state(
             deployment.status, deployment.outcome, queued=deployment.queued_at is not None
         ).lower(),
         reason=deployment.reason,
+        reason_code=deployment.reason_code,
+        reason_fields=deployment.reason_fields,
         asked_by=run.asked_by,
         deployment=deployment.pk,
         took_s=(deployment.completed_at - deployment.running_at).total_seconds()

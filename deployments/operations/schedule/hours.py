@@ -8,6 +8,8 @@ from typing import Final
 from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText, Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import lock_deployment
 from deployments.engine.desired_state import start_ended_deployment
@@ -20,6 +22,7 @@ from deployments.rules import states
 from deployments.rules.states import RunState, UpdateState
 from deployments.services.sleep import set_off_hours
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.schedule_runs import NameTakenByNewerDeployment
 from node.periodic.hours import WeeklyHours
 
 # A version that comes outside the hours runs for so long, so that its author sees whether it works.
@@ -75,19 +78,23 @@ def _start_within_hours(schedule: Schedule, service: Deployment, due_at: datetim
     later = schedule.owner.deployments.filter(
         name=service.name, site="", created_at__gt=service.completed_at or now
     )
-    state, reason = RunState.STARTED, ""
+    state = RunState.STARTED
+    reason: Statement | None = None
     # A replacement that still names its predecessors has not taken over.
     if later.filter(delete_wanted=False, predecessors=[]).exists():
-        state, reason = RunState.SKIPPED, "a newer deployment has taken its name"
+        state, reason = RunState.SKIPPED, NameTakenByNewerDeployment()
         request_deployment_stop(service, reason)
     else:
         try:
             _start(schedule, service, now)
         except Refusal as refusal:
-            state, reason = RunState.REFUSED, refusal.detail_with_hint
+            state, reason = RunState.REFUSED, PlainText(refusal.detail_with_hint)
             checks.notify_of_refused_run(schedule, refusal)
     ScheduleRun.objects.update_or_create(
-        schedule=schedule, due_at=due_at, asked_by="", defaults={"state": state, "reason": reason}
+        schedule=schedule,
+        due_at=due_at,
+        asked_by="",
+        defaults={"state": state, **build_reason_columns(reason)},
     )
     if state is RunState.STARTED:
         set_off_hours(service, None)

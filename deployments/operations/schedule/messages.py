@@ -7,7 +7,15 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from deployments.messages import AGREED_HELP, MACHINES_HELP, ON_HELP, RESET_HELP, UPLOAD_HELP
+from deployments.messages import (
+    AGREED_HELP,
+    MACHINES_HELP,
+    ON_HELP,
+    REASON_CODE_HELP,
+    REASON_FIELDS_HELP,
+    RESET_HELP,
+    UPLOAD_HELP,
+)
 from deployments.operations.change.rules.difference import Difference
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
@@ -99,6 +107,8 @@ class RunEntry(Message):
         description="waiting, skipped, missed, refused; else the state of its deployment, or started without one.",
     )
     reason: str = Field("", alias="Reason")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     asked_by: str = Field("", alias="AskedBy", description="The person who ran it by hand; empty: the clock.")
     deployment: str = Field("", alias="EnsembleID", description="Its deployment, while that is kept.")
     took_s: float | None = Field(None, alias="Seconds", description="How long it ran, once it has ended.")

@@ -10,15 +10,16 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.rules.states import RunState
 from deployments.spec.ensemble.model import AllocationType, Ensemble, IfMissed, IfRunning, Timing
+from deployments.statements.schedule_runs import PreviousRunUnfinished, RunsMissed, TooManyRunsWaiting
 from node.capability.rules.money import HourlyTotal, Money
 from node.periodic.rules import Recurrence, parse_time_zone
 
 # As in Debian's cron, a clock that goes back further has been corrected, and its new time counts at once.
 CORRECTION: Final = timedelta(hours=3)
 DUE_AT: Final = "DMS_SCHEDULED_AT"
-STILL_RUNS: Final = "the run before it had not ended"
 # The words for the choices of a schedule. The first of each is the default.
 CHOICES: Final = {
     "if_running": {
@@ -41,7 +42,7 @@ class DueRun:
 
     at: datetime
     state: RunState
-    reason: str = ""
+    reason: Statement | None = None
 
 
 def parse_valid_recurrence(timing: Timing) -> Recurrence:
@@ -103,9 +104,9 @@ def compute_due_runs(
 
 def _decide_single_run(timing: Timing, at: datetime, busy: bool, free_slots: int) -> DueRun:
     if busy and timing.if_running is IfRunning.SKIP:
-        return DueRun(at, RunState.SKIPPED, STILL_RUNS)
+        return DueRun(at, RunState.SKIPPED, PreviousRunUnfinished())
     if not free_slots and timing.if_running is IfRunning.QUEUE:
-        return DueRun(at, RunState.SKIPPED, f"{NUMBERS.schedule_waiting_max} runs were waiting already")
+        return DueRun(at, RunState.SKIPPED, TooManyRunsWaiting(NUMBERS.schedule_waiting_max))
     return DueRun(at, RunState.WAITING)
 
 
@@ -128,8 +129,7 @@ def _build_missed_runs(
         return []
     maximum = 1_000
     more = sum(1 for _ in islice(recurrence.iter_due_between(first, until), maximum))
-    times = f"this time and {'at least ' * (more == maximum)}{more} more" if more else "this time"
-    return [DueRun(first, RunState.MISSED, f"the site was down, or its clock jumped, at {times}")]
+    return [DueRun(first, RunState.MISSED, RunsMissed(later_count=more, is_count_cut=more == maximum))]
 
 
 def is_run_hung(lasted: timedelta, earlier: Iterable[timedelta]) -> bool:

@@ -15,6 +15,8 @@ from django.db.models import Q
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.open.rules import WAKING
 from deployments.access.sharing.teams import require_owner_permission
 from deployments.models import Deployment, Schedule, ScheduleRun
@@ -26,6 +28,7 @@ from deployments.rules.states import RunState
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.model import IfRunning
 from deployments.spec.ensemble.parts import add_default_environment
+from deployments.statements.schedule_runs import RunSuperseded
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile
 from node.periodic.rules import Recurrence
@@ -72,11 +75,17 @@ def create_schedule_runs(
 ) -> list[ScheduleRun]:
     """Store runs of a locked schedule. With `replace`, one that is to start ends all before it."""
     if schedule.if_running == IfRunning.REPLACE and any(due.state is RunState.WAITING for due in due_runs):
-        list_waiting_runs(schedule).update(state=RunState.SKIPPED, reason="a later run has replaced it")
+        list_waiting_runs(schedule).update(state=RunState.SKIPPED, **build_reason_columns(RunSuperseded()))
         for old in list_unfinished_runs(schedule):
             request_deployment_stop(old, "the next run of its schedule replaces it", actor=schedule.owner.did)
     return ScheduleRun.objects.bulk_create(
-        ScheduleRun(schedule=schedule, due_at=due.at, asked_by=asked_by, state=due.state, reason=due.reason)
+        ScheduleRun(
+            schedule=schedule,
+            due_at=due.at,
+            asked_by=asked_by,
+            state=due.state,
+            **build_reason_columns(due.reason),
+        )
         for due in due_runs
     )
 
@@ -95,14 +104,16 @@ def start_next_run(key: str, now: datetime) -> None:
         )
         work = checks.build_run_submission(schedule)
         if reason := checks.check_run_price(schedule, host_node(), work):
-            unchanged.update(reason=reason, not_before=now + PRICE_RETRY_INTERVAL)
+            unchanged.update(not_before=now + PRICE_RETRY_INTERVAL, **build_reason_columns(PlainText(reason)))
         else:
             _submit(schedule, run, work, now)
     except Refusal as refusal:
         with transaction.atomic():
             if refusal.code == WAKING:
-                unchanged.update(reason=refusal.detail)
-            elif unchanged.update(state=RunState.REFUSED, reason=refusal.detail_with_hint):
+                unchanged.update(**build_reason_columns(PlainText(refusal.detail)))
+            elif unchanged.update(
+                state=RunState.REFUSED, **build_reason_columns(PlainText(refusal.detail_with_hint))
+            ):
                 checks.notify_of_refused_run(schedule, refusal)
     checks.broadcast_schedule_change(schedule)
 
@@ -130,7 +141,8 @@ def _submit(schedule: Schedule, run: ScheduleRun, work: checks.RunSubmission, no
         machines=work.machines,
         series=schedule.series,
     )
-    run.state, run.reason = RunState.STARTED, ""
+    run.state = RunState.STARTED
+    run.set_reason(None)
     run.save()
     checks.resolve_refusal_notices(schedule)
 

@@ -18,7 +18,17 @@ from deployments.models import PAUSED, Deployment, Schedule, ScheduleRun
 from deployments.rules import states
 from deployments.selectors import describe_access_denial, visible_to
 
-_RUN_READS = ("status", "outcome", "reason", "queued_at", "running_at", "completed_at", "delete_wanted")
+_RUN_READS = (
+    "status",
+    "outcome",
+    "reason",
+    "reason_code",
+    "reason_fields",
+    "queued_at",
+    "running_at",
+    "completed_at",
+    "delete_wanted",
+)
 
 
 def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
@@ -92,6 +102,8 @@ def load_latest_runs(schedules: Iterable[Schedule], count: int) -> dict[str, lis
             "asked_by",
             "state",
             "reason",
+            "reason_code",
+            "reason_fields",
             *(f"deployment__{column}" for column in _RUN_READS),
         )
         .annotate(place=place)

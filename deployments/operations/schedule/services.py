@@ -11,6 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.sharing.teams import set_deployment_team
 from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.operations.cleanup.removal import delete_ended_deployments
@@ -28,6 +29,7 @@ from deployments.rules.sharing import Level
 from deployments.rules.states import RunState
 from deployments.services.succession import list_same_name_deployments
 from deployments.spec.ensemble.model import IfRunning, Timing
+from deployments.statements.schedule_runs import RunSkippedByPause
 from node.actors.idempotency import record_affected_work
 
 # The columns that a new ensemble brings. The others belong to the clock, or to a pause.
@@ -127,7 +129,9 @@ def set_schedule_paused(schedule: Schedule, now: datetime, *, paused: bool) -> S
         )
         schedule.save()
         if paused:
-            list_waiting_runs(schedule).update(state=RunState.SKIPPED, reason="the schedule was paused")
+            list_waiting_runs(schedule).update(
+                state=RunState.SKIPPED, **build_reason_columns(RunSkippedByPause())
+            )
         broadcast_schedule_change(schedule)
     return schedule
 

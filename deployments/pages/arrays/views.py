@@ -20,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.lifecycle.allocation.logs import LOGS
 from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Array
 from deployments.operations.array.services import mark_array_watched
 from deployments.pages.arrays.lines import list_array_lines
@@ -64,6 +65,7 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
     line, array_row = lines[0], lines[0].array
     if request.headers.get("X-Live") != "hidden":  # a tab in the background fetches its changes, too
         mark_array_watched(array_row, identity, timezone.now())
+    reveal_predecessors(identity, [array_row])
     specs = deserialize_ensemble(array_row.ensemble).allocations.values()
     context = {
         "it": array_row,

@@ -15,6 +15,7 @@ from django.views.decorators.http import require_POST
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.rules import parse_after_options
+from deployments.lifecycle.chain.visibility import list_visible_waits
 from deployments.operations.schedule.rules import has_same_times
 from deployments.pages.allowances import (
     BUTTON,
@@ -181,7 +182,7 @@ def _render_initial_form(request: HttpRequest) -> HttpResponse:
         )
         # The copy belongs to no team, so it needs the choice itself to stay on this site.
         stays = bool(resolve_allowed_sites(row.owner, Machines(row.machines), row.team_id).own_only)
-        waits = list(row.waits.select_related("after_owner"))
+        waits = list(list_visible_waits(identity).filter(deployment=row).select_related("after_owner"))
         return _render_form(
             request,
             draft,

@@ -138,7 +138,7 @@ class DeploymentHeader:
     ) -> None:
         self.request, self.deployment, self.tab, self.alone = request, deployment, tab, alone
         self.identity = get_caller_identity(request)
-        self.page = DeploymentPage(deployment, request.GET.dict())
+        self.page = DeploymentPage(deployment, self.identity, request.GET.dict())
         self.may = DeploymentRights.from_identity(self.identity, deployment)
         self.addresses = build_deployment_urls(self.identity, deployment)
         # A view sets this if the body of its page asks for a decision.

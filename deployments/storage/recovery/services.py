@@ -12,10 +12,13 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import Allocation, Deployment, Transfer
 from deployments.rules.events import TEXT_MAX, EventKind
 from deployments.rules.states import TERMINAL, Desired, TransferState
 from deployments.services.timeline import build_deployment_path, record_timeline_event
+from deployments.statements.transfers import RestoreCancelled, RestoreNoLongerNeeded
 from deployments.storage.backup.services import set_backup_exclusion, start_volume_restore
 from deployments.storage.recovery.rules import (
     Recovery,
@@ -56,7 +59,7 @@ def start_recovery_restores(deployment: Deployment, recovery: Recovery, now: dat
                 target=target,
                 name=volume.name,
                 state=TransferState.FAILED,
-                reason=refusal.detail,
+                **build_reason_columns(PlainText(refusal.detail)),
                 **claim,
             )
             announce_transfer(refused)
@@ -126,7 +129,7 @@ def abandon_recovery(deployment: Deployment, recovery: Recovery) -> None:
     if recovery.stage is RecoveryStage.FAILED:
         # Without the pause that follows a failure, a restore that somebody has cancelled would begin again at once.
         restores.filter(state=TransferState.CANCELLED).update(
-            state=TransferState.FAILED, reason="it was cancelled"
+            state=TransferState.FAILED, **build_reason_columns(RestoreCancelled())
         )
     _discard(restores)
 
@@ -167,7 +170,7 @@ def _retain_own_restores(deployment: Deployment, recovery: Recovery) -> dict[int
 def _discard(restores: QuerySet[Transfer]) -> None:
     for restore in list(restores):
         Transfer.objects.filter(pk=restore.pk).update(deployment_key="")
-        if abort_transfer(restore, TransferState.CANCELLED, "its recovery has ended"):
+        if abort_transfer(restore, TransferState.CANCELLED, RestoreNoLongerNeeded()):
             continue
         # A whole copy must not stay: it would pass for the volume. Only one that somebody has mounted is theirs.
         unused = Volume.objects.filter(pk=restore.copy_id or 0, copy_key=restore.key.hex, mounted_at=None)

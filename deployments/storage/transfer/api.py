@@ -22,7 +22,8 @@ class TransferSerializer(serializers.ModelSerializer[Transfer]):
     class Meta:
         model = Transfer
         fields = (
-            *("id", "owner", "source", "target", "name", "copy", "replace", "moves", "state", "reason"),
+            *("id", "owner", "source", "target", "name", "copy", "replace", "moves", "state"),
+            *("reason", "reason_code", "reason_fields"),
             *(
                 "left_out",
                 "total_bytes",

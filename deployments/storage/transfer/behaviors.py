@@ -91,6 +91,8 @@ def build_copy_item(row: Transfer) -> CopyItem:
         path=row.new_path,
         state=TransferState(row.state),
         reason=row.reason,
+        reason_code=row.reason_code,
+        reason_fields=row.reason_fields,
         left_out=row.left_out,
         total_bytes=row.total_bytes,
         sent_bytes=row.sent_bytes,

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pydantic import Field
 
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.rules.states import TransferState
 from deployments.storage.volume.messages import VolumeInfoRequest
 from deployments.storage.volume.remote.messages import NAME_PATTERN
@@ -39,6 +42,8 @@ class CopyItem(Message):
     path: str = Field("", alias="File", description="The path of the one file that it restores.")
     state: TransferState = Field(alias="State")
     reason: str = Field(alias="Reason", description="Why it waits, or has failed.")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     left_out: str = Field(alias="LeftOut", description="The entries that the copy does not have.")
     total_bytes: int = Field(alias="TotalBytes")
     sent_bytes: int = Field(alias="SentBytes", description="The content that all passes have sent.")

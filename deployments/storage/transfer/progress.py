@@ -11,8 +11,16 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import Transfer
 from deployments.rules.states import TRANSFER_OPEN, TransferState
+from deployments.statements.transfers import (
+    TransferDeploymentDeleted,
+    TransferSourceStillWritten,
+    TransferStalled,
+    TransferWaitsForWriters,
+)
 from deployments.storage.transfer.incoming import (
     finalize_incoming_copy,
     get_staging_volume,
@@ -127,7 +135,7 @@ def record_transfer_progress(transfer: Transfer, sent_bytes: int, final_bytes: i
     counts = {"sent_bytes": F("sent_bytes") + sent_bytes, "final_bytes": F("final_bytes") + final_bytes}
     _query_if_open(transfer).update(**counts, **({"changed_at": timezone.now()} if moved else {}))
     if moved and transfer.state != TransferState.CAUGHT_UP:
-        _set_reason(transfer, "")
+        _set_reason(transfer, None)
 
 
 def record_transfer_pass(transfer: Transfer, *, total_bytes: int, left_out: str) -> None:
@@ -135,19 +143,20 @@ def record_transfer_pass(transfer: Transfer, *, total_bytes: int, left_out: str)
     _query_if_open(transfer).update(total_bytes=min(total_bytes, 1 << 62), left_out=left_out)
 
 
-def defer_transfer(transfer: Transfer, reason: str) -> None:
+def defer_transfer(transfer: Transfer, reason: Statement) -> None:
     """Say why a transfer cannot go on, and when it tries again. It fails if it has waited for too long."""
     now = timezone.now()
     for since in _query_if_open(transfer).values_list("changed_at", flat=True):
         waited_s = (now - since).total_seconds()
         if waited_s > NUMBERS.transfer_patience_s:
-            abort_transfer(transfer, TransferState.FAILED, f"it has made no progress for too long: {reason}")
+            abort_transfer(transfer, TransferState.FAILED, TransferStalled(reason))
         _pause(transfer, max(NUMBERS.transfer_retry_s / 2, min(RETRY_MAX_S, waited_s * PAUSE_PART)))
         _set_reason(transfer, reason)
 
 
-def _set_reason(transfer: Transfer, reason: str) -> None:
-    if _query_if_open(transfer).exclude(reason=reason).update(reason=reason):
+def _set_reason(transfer: Transfer, reason: Statement | None) -> None:
+    columns = build_reason_columns(reason)
+    if _query_if_open(transfer).exclude(reason=columns["reason"]).update(**columns):
         announce_transfer(transfer)
 
 
@@ -173,9 +182,7 @@ def _finish_if_quiet(transfer: Transfer) -> None:
     if transfer.moves or transfer.source is None:
         return
     if writers := list_writing_deployments(transfer.source):
-        _set_reason(
-            transfer, f"it finishes when nothing writes to {transfer.source.name}: stop {', '.join(writers)}"
-        )
+        _set_reason(transfer, TransferWaitsForWriters(transfer.source.name, tuple(writers)))
     else:
         start_final_transfer_pass(transfer)
 
@@ -188,7 +195,7 @@ def list_writing_deployments(volume: Volume) -> list[str]:
 
 def handle_late_source_write(transfer: Transfer) -> None:
     """Note that something writes during the last passes. A move cannot wait for that, because its service is down."""
-    reason = "something else still writes to the source"
+    reason = TransferSourceStillWritten()
     if transfer.moves:
         abort_transfer(transfer, TransferState.FAILED, reason)
     else:
@@ -229,7 +236,7 @@ def collect_due_transfers(now: datetime) -> list[Transfer]:
     due = []
     for transfer in Transfer.objects.filter(state__in=TRANSFER_OPEN).select_related("source__node"):
         if transfer.moves and transfer.update_id is None:
-            abort_transfer(transfer, TransferState.CANCELLED, "its deployment is deleted")
+            abort_transfer(transfer, TransferState.CANCELLED, TransferDeploymentDeleted())
         elif transfer.due_at <= now:
             due.append(transfer)
         elif transfer.state == TransferState.CAUGHT_UP:

@@ -11,6 +11,8 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import Transfer, Update, VolumeBackup
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE_TASK
@@ -164,7 +166,7 @@ def delete_transfer_source(transfer: Transfer) -> None:
         delete_volume(row)
 
 
-def abort_transfer(transfer: Transfer, state: TransferState, reason: str = "") -> bool:
+def abort_transfer(transfer: Transfer, state: TransferState, reason: Statement | None = None) -> bool:
     """End a transfer that has not finished, and delete its copy. Return False if it had ended before."""
     with transaction.atomic():
         ended = set_transfer_state(transfer, state, reason)
@@ -176,14 +178,14 @@ def abort_transfer(transfer: Transfer, state: TransferState, reason: str = "") -
 def set_transfer_state(
     transfer: Transfer,
     state: TransferState,
-    reason: str = "",
+    reason: Statement | None = None,
     *,
     from_states: Collection[str] = TRANSFER_OPEN,
 ) -> bool:
     """Give a transfer a state, if it is in one of `from_states`, and wake the engine. `transfer` is read again."""
     now = timezone.now()
     rows = Transfer.objects.filter(pk=transfer.pk, state__in=from_states)
-    done = rows.update(state=state, reason=reason, changed_at=now, due_at=now)
+    done = rows.update(state=state, changed_at=now, due_at=now, **build_reason_columns(reason))
     transfer.refresh_from_db()
     if done:
         announce_transfer(transfer)

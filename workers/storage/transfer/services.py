@@ -12,6 +12,7 @@ from django.conf import settings
 from redis import RedisError
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Transfer
 from deployments.rules.browsing import SEED
@@ -60,11 +61,11 @@ def drive_transfer(key: int) -> None:
         except (FileOperationError, Refusal) as error:
             raise_if_stopping()
             if error.code in PERMANENT_CODES or (transfer.snapshot and error.code == "volume_mounted"):
-                abort_transfer(transfer, TransferState.FAILED, str(error))
+                abort_transfer(transfer, TransferState.FAILED, PlainText(str(error)))
             else:
-                progress.defer_transfer(transfer, str(error))
+                progress.defer_transfer(transfer, PlainText(str(error)))
         except (OSError, RedisError, ExecutorError) as error:
-            progress.defer_transfer(transfer, str(error))
+            progress.defer_transfer(transfer, PlainText(str(error)))
         return
 
 

@@ -7,6 +7,7 @@ import shutil
 import pytest
 from django.utils import timezone
 
+from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Allocation, Array, Deployment
 from deployments.operations.array.feeder import advance_array
 from deployments.operations.chain_release import advance_waiting_work
@@ -31,6 +32,11 @@ from workers.streams.log import storage
 pytestmark = pytest.mark.slow
 
 __all__ = ["scene"]
+
+
+def read_owners_reason(work):
+    reveal_predecessors(work.owner, [work])
+    return work.reason
 
 
 def finish(scene, key, content, *left_out):
@@ -103,7 +109,7 @@ def test_job_waits_for_a_predecessor_that_runs_again_and_can_be_stopped_meanwhil
     first, second = run_chain(scene)
     scene.ask("start", ID=first)
     scene.ask("start", ID=second)
-    assert advance(scene, second).reason == "it waits until prepare has succeeded"
+    assert read_owners_reason(advance(scene, second)) == "it waits until prepare has succeeded"
     scene.ask("shutdown", ID=second)
     assert advance(scene, second).outcome == "cancelled"
     scene.ask("start", ID=second)
@@ -145,7 +151,7 @@ def test_only_a_replacement_by_the_same_owner_unblocks_the_job(scene, deleted):
     first = submit_after(scene, "prepare", make_job("failing"))
     second = submit_after(scene, "train", make_job(), RESULTS)
     advance(scene, first)
-    assert advance(scene, second).reason == "it cannot start: prepare has failed"
+    assert read_owners_reason(advance(scene, second)) == "it cannot start: prepare has failed"
     if deleted:
         scene.ask("delete", ID=first)
     finish(scene, scene.ask("new", scene.bob, Name="prepare", Ensemble=make_job())["EnsembleID"], "of bob")
@@ -206,7 +212,9 @@ def test_service_keeps_earlier_results_and_records_that_on_the_timeline(scene):
     rerun(scene, first, "new")
     scene.ask("start", ID=second)
     assert read_input(scene, second) == "old"
-    assert scene.row.events.filter(text__contains="earlier run of prepare").exists()
+    assert any(
+        "earlier run of prepare" in event["text"] for event in scene.ask("info", ID=scene.key)["Events"]
+    )
 
 
 def test_retried_tasks_get_the_new_results_and_done_tasks_stay_done(scene):
@@ -216,7 +224,7 @@ def test_retried_tasks_get_the_new_results_and_done_tasks_stay_done(scene):
     failing = submit_after(scene, "prepare", make_job("failing"))
     scene.ask("array/retry", ID="sweep")
     advance(scene, failing)
-    assert run_array(scene).reason == "it cannot start: prepare has failed"
+    assert read_owners_reason(run_array(scene)) == "it cannot start: prepare has failed"
     prepare(scene, "new")
     scene.ask("array/retry", ID="sweep")
     tasks = run_array(scene).tasks.order_by("index")
@@ -239,9 +247,8 @@ def test_rerun_of_an_array_gets_new_results_or_keeps_those_of_a_deleted_predeces
 def test_array_with_a_deleted_task_has_incomplete_results(scene):
     scene.ask("array/new", Name="prepare", Ensemble=make_job(), Indices="0-1")
     run_array(scene).tasks.filter(index=1).update(deployment=None)
-    assert (
-        "task 1 of prepare is deleted"
-        in advance(scene, submit_after(scene, "train", make_job(), RESULTS)).reason
+    assert "task 1 of prepare is deleted" in read_owners_reason(
+        advance(scene, submit_after(scene, "train", make_job(), RESULTS))
     )
 
 
@@ -254,14 +261,14 @@ def test_truncated_results_fail_the_job(scene, image):
         "the node no longer keeps what is missing",
     )
     second = submit_after(scene, "train", make_job(), RESULTS | {"AnyEnd": True})
-    assert "does not have all results of prepare" in advance(scene, second).reason
+    assert "does not have all results of prepare" in read_owners_reason(advance(scene, second))
 
 
 def test_job_fails_if_its_predecessor_has_written_none_of_its_results(scene):
     allocation = advance(scene, submit_after(scene, "prepare", make_job())).allocations.get()
     record_results(allocation, AttemptResults(0, ("",), sifted=True))
     second = advance(scene, submit_after(scene, "train", make_job(), RESULTS))
-    assert second.reason == "it cannot start: prepare has written none of its results: /out"
+    assert read_owners_reason(second) == "it cannot start: prepare has written none of its results: /out"
     assert not second.allocations.exists()
 
 
@@ -269,7 +276,6 @@ def test_results_of_an_earlier_attempt_do_not_count(scene):
     first = prepare(scene, "old")
     scene.ask("start", ID=first)
     advance(scene, first)
-    assert (
-        "does not have all results"
-        in advance(scene, submit_after(scene, "train", make_job(), RESULTS)).reason
+    assert "does not have all results" in read_owners_reason(
+        advance(scene, submit_after(scene, "train", make_job(), RESULTS))
     )

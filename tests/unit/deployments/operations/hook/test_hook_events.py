@@ -57,7 +57,7 @@ def test_event_is_ignored_unless_it_may_bring_a_change(
 ) -> None:
     text = json.dumps(body | DEFAULT)
     for sent in (text, urlencode({"payload": text})):
-        assert (parse_hook_event(headers, sent.encode()).find_ignore_reason(followed) == "") == counts
+        assert (parse_hook_event(headers, sent.encode()).find_ignore_reason(followed) is None) == counts
 
 
 def test_any_body_gives_a_short_printable_description() -> None:
@@ -73,7 +73,7 @@ def test_any_body_gives_a_short_printable_description() -> None:
         )
         kind = chance.choice(["push", "Push Hook", "workflow_run", "x" * 500])
         event = parse_hook_event({chance.choice([HUB, LAB]): kind, "idempotency-key": "k" * 99}, sent)
-        assert (event.words + event.find_ignore_reason([""])).isprintable()
+        assert f"{event.words}{event.find_ignore_reason([''])}".isprintable()
         assert len(event.words) <= 160
         assert len(event.delivery) <= 64
 
@@ -96,5 +96,5 @@ def run_of(name: str, path: str) -> dict[str, Any]:
 )
 def test_named_workflow_limits_triggers_to_that_workflow_and_bare_posts(headers, body, counts) -> None:
     assert (
-        parse_hook_event(headers, json.dumps(body).encode()).find_ignore_reason(["main"], "build.yml") == ""
+        parse_hook_event(headers, json.dumps(body).encode()).find_ignore_reason(["main"], "build.yml") is None
     ) == counts

@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance, lock_deployment
 from deployments.engine.desired_state import request_allocation_start, request_allocation_stop
 from deployments.engine.facts import RoundFailed
@@ -144,7 +145,7 @@ def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: b
     move(row)
     if stopped:
         caught_up(row)
-    abort_transfer(Transfer.objects.get(), TransferState.FAILED, "the disk is full")
+    abort_transfer(Transfer.objects.get(), TransferState.FAILED, PlainText("the disk is full"))
     run_until_settled(row)
     assert places(row) == {"db": here, "web": here} and volumes() == {here}
     assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason

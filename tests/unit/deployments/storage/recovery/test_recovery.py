@@ -15,6 +15,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_user_identity
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
@@ -291,7 +292,7 @@ def test_owner_can_let_the_service_continue_without_its_data(lab: Lab) -> None:
 
 
 def damaged(restore: Transfer) -> None:
-    abort_transfer(restore, TransferState.FAILED, "it is damaged")
+    abort_transfer(restore, TransferState.FAILED, PlainText("it is damaged"))
 
 
 @pytest.mark.parametrize(("end", "why"), [(damaged, "it is damaged"), (cancel_transfer, "it was cancelled")])
