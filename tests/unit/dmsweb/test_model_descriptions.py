@@ -20,6 +20,7 @@ from dmsweb.api.lists import CheckedFilters
 from dmsweb.launch.bytecode import PACKAGES
 from node.machine.api import PortSerializer
 from node.models import Node, PortReservation
+from tests.support.deployments import factories
 
 OWN_MODELS = [model for model in apps.get_models() if model.__module__.partition(".")[0] in PACKAGES]
 # A reader sees one help text alone, so these words have nothing to refer to.
@@ -62,8 +63,10 @@ def list_own_fields() -> list[models.Field]:
 
 @pytest.fixture
 def allocation(db: None) -> Allocation:
-    deployment = world.submit(
-        world.make_node(), world.make_owner(), world.ensemble({"web": world.allocation()})
+    deployment = factories.submit_ensemble(
+        factories.make_node(),
+        factories.make_owner(),
+        factories.make_ensemble({"web": factories.make_allocation()}),
     )
     deployment_advance(deployment.pk)
     return deployment.allocations.get()
