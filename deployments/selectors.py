@@ -389,6 +389,7 @@ class AllocationView(TypedDict):
     reason: str
     detail: str
     progress: str
+    progress_kind: str | None
     exit_code: int | None
     health: str
     health_detail: str
@@ -428,6 +429,7 @@ def serialize_allocation(allocation: Allocation) -> AllocationView:
         "reason": allocation.reason,
         "detail": allocation.detail,
         "progress": allocation.progress,
+        "progress_kind": allocation.progress_kind,
         "exit_code": allocation.exit_code,
         "health": allocation.health,
         "health_detail": allocation.health_detail,

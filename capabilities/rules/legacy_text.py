@@ -157,7 +157,7 @@ def mentions_result_path(omission: str, path: str) -> bool:
     return f" {path} " in omission
 
 
-# Image builds: only the stored progress text tells a build from the other steps before a start.
+# Allocation.progress without a `progress_kind`: only the text tells a build or an obstacle from other steps.
 
 BUILD_PROGRESS_PREFIX: Final = "building its image"
 
@@ -166,8 +166,6 @@ def is_building_image(progress: str) -> bool:
     """Return whether the progress of an allocation says that its image is being built."""
     return progress.startswith(BUILD_PROGRESS_PREFIX)
 
-
-# Blocked starts: other sites send only the progress text, which tells an obstacle from a step that takes its time.
 
 BLOCKED_PROGRESS_PREFIX: Final = "waits: "
 

@@ -19,6 +19,7 @@ from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
 from deployments.rules.failures import Cause, describe_cause
 from deployments.rules.ports import PortBinding
+from deployments.rules.progress import ProgressKind, resolve_progress_kind
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.fields.allocations import AllocationType
 from deployments.spec.ensemble.model import AllocationSpec
@@ -74,10 +75,12 @@ class Allocation(Recorded):
         "image",
         "image_check",
         "timeline_lines",
+        "timeline_statements",
         "predecessor_ports",
         "max_duration_s",
         "detail",
         "progress",
+        "progress_kind",
         "health_detail",
         "health_failures",
         "health_checked_at",
@@ -456,6 +459,15 @@ class Allocation(Recorded):
     progress = models.CharField(
         max_length=120, blank=True, help_text='The current step of a starting instance, such as "image 62 %".'
     )
+    progress_kind = models.CharField(  # noqa: DJ001
+        "kind of progress",
+        max_length=12,
+        null=True,
+        blank=True,
+        editable=False,
+        choices=states.build_enum_choices(ProgressKind),
+        help_text="Whether the progress text describes ordinary work, the build of an image, or an obstacle.",
+    )
     exit_code = models.IntegerField(
         null=True,
         blank=True,
@@ -490,6 +502,13 @@ class Allocation(Recorded):
             "The latest timeline messages about the instance, one per line, which are reported to the site "
             "that owns the deployment."
         ),
+    )
+    timeline_statements = models.JSONField(
+        "codes of timeline messages",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The code and the fields of each of the latest timeline messages about the instance.",
     )
     attempt = models.PositiveIntegerField(
         default=0,
@@ -579,6 +598,11 @@ class Allocation(Recorded):
 
     def __str__(self) -> str:
         return f"{self.ensemble_node}.{self.name}"
+
+    @property
+    def is_building_image(self) -> bool:
+        """Whether its node is building its image."""
+        return resolve_progress_kind(self.progress_kind, self.progress) is ProgressKind.BUILDING
 
     @property
     def public_id(self) -> str:

@@ -6,6 +6,8 @@ from enum import StrEnum
 
 # The longest text that a report of another site may have.
 TEXT_MAX = 4_000
+# The longest text of a program or a refusal in a field of an event.
+FIELD_MAX = 1_000
 # A client that waits for live updates reads again after so long without one: it may be lost. The site takes these
 # reads as the sign that somebody still watches.
 RECHECK_S = 10.0

@@ -196,13 +196,6 @@ CAUSE_LABELS: Mapping[str, str] = {
 }
 
 
-def format_disk_hint(subject: str, deployment: str) -> str:
-    """Return a sentence about what to do when the disk limit of the allocation `NODE.NAME` is near."""
-    if subject == SINGLE_TASK:
-        return f"Delete files, or reserve more: {DMS} deployments resize {deployment[:8]} {DISK} SIZE"
-    return DISK_HINT.capitalize().format(name=subject.rpartition(".")[2])
-
-
 def describe_cause(cause: str, detail: str = "") -> str:
     """Return a cause in words with its detail, such as `exit code 2` or `disk limit: more than 64 MiB`."""
     label = CAUSE_LABELS.get(cause, cause.replace("_", " "))
@@ -300,8 +293,3 @@ def _describe_available(cause: str, exit_code: int | None, resources: ResourceSp
         limit_bytes = _find_fixed_limit(cause, resources)
         return f"a limit of {format_byte_size(limit_bytes)}" if limit_bytes else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else describe_cause(cause) or "failed"
-
-
-def format_failure_streak(early_ends: int) -> str:
-    """Return the end of the sentence about a start. It counts failures in a row, and neither updates nor restarts."""
-    return f", after {early_ends} failure{'s' if early_ends > 1 else ''} in a row" if early_ends else ""

@@ -9,8 +9,9 @@ from enum import Enum, auto
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
-from node.pages.rules.formats import format_time_span
+from deployments.statements.submission import PublicPortDoesNotWake, SleepDefaultApplied
 
 SLEEP_SINCE: Final = "0.4.0"
 # The owner is told when this part of the time is left before the first sleep.
@@ -70,23 +71,22 @@ def choose_sleep_action(
     )
 
 
-def apply_sleep_defaults(ensemble: Ensemble, *, default_s: float, max_s: float) -> tuple[Ensemble, list[str]]:
+def apply_sleep_defaults(
+    ensemble: Ensemble, *, default_s: float, max_s: float
+) -> tuple[Ensemble, list[Statement]]:
     """Return the ensemble with the site's idle times for GPUs, and notices. What may sleep keeps its containers."""
-    notices = []
+    notices: list[Statement] = []
     services = [spec for spec in ensemble.allocations.values() if spec.type == AllocationType.SERVICE]
     if any(spec.resources.gpus for spec in services) and not ensemble.sleep_obstacle:
         requested_s = default_s if ensemble.sleep_after_ns is None else ensemble.sleep_after_s
         after_s = min(filter(None, (requested_s, max_s)), default=0.0)
         if after_s != ensemble.sleep_after_s:
             ensemble = replace(ensemble, sleep_after_ns=int(after_s * 1e9))
-            which = "default" if after_s == requested_s else "longest idle time"
-            notices.append(
-                f"sleep_after: {format_time_span(after_s)}, this site's {which} for work with GPUs"
-            )
+            notices.append(SleepDefaultApplied(after_s, is_maximum=after_s != requested_s))
     if not ensemble.sleep_after_ns:
         return ensemble, notices
     if any(node.ports for node in ensemble.nodes.values()):
-        notices.append("a public port does not wake it: use its web address, ssh or forward")
+        notices.append(PublicPortDoesNotWake())
     kept = {
         spec.name: replace(spec, workload=replace(spec.workload, keep_container=True))
         for spec in services

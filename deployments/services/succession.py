@@ -20,6 +20,8 @@ from deployments.services.timeline import (
     list_timeline_notices,
     record_timeline_event,
 )
+from deployments.statements.access import HookInherited
+from deployments.statements.submission import ReplacesDeployment, SuccessorEnded, SuccessorSubmitted
 
 # The members of a notice's data that name the other side.
 PREDECESSOR: Final = "replaced"
@@ -54,17 +56,15 @@ def lock_predecessors(owner: Identity, name: str, only: Collection[str] | None =
 def record_succession(new: Deployment, predecessors: Sequence[Deployment]) -> None:
     """Say on the timelines of both sides that one replaces the others."""
     for old in predecessors:
-        record_timeline_event(new, EventKind.NOTICE, f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
-        record_timeline_event(old, EventKind.NOTICE, f"{new.pk[:8]} is to replace it", successor=new.pk)
+        record_timeline_event(new, EventKind.NOTICE, ReplacesDeployment(old.name, old.pk), replaced=old.pk)
+        record_timeline_event(old, EventKind.NOTICE, SuccessorSubmitted(new.pk), successor=new.pk)
         broadcast_deployment_change(old)
 
 
 def record_abandoned_succession(new: Deployment, predecessors: Collection[str]) -> None:
     """Tell the predecessors that their successor has ended. Its reason is not for everybody who sees them."""
     for old in Deployment.objects.filter(pk__in=predecessors):
-        record_timeline_event(
-            old, EventKind.NOTICE, f"{new.pk[:8]} has ended without replacing it", successor=new.pk
-        )
+        record_timeline_event(old, EventKind.NOTICE, SuccessorEnded(new.pk), successor=new.pk)
         broadcast_deployment_change(old)
 
 
@@ -73,7 +73,7 @@ def transfer_hook(new: Deployment, predecessors: Collection[str]) -> None:
     hook = Hook.objects.filter(deployment__in=predecessors).first()
     if hook is not None and not Hook.objects.filter(deployment=new).exists():
         Hook.objects.filter(pk=hook.pk).update(deployment=new)
-        record_timeline_event(new, EventKind.NOTICE, "the hook of the former version now applies this one")
+        record_timeline_event(new, EventKind.NOTICE, HookInherited())
 
 
 def list_successors(old: Deployment, identity: Identity, path: str) -> list[Deployment]:

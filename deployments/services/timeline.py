@@ -15,7 +15,10 @@ from capabilities.rules.statements import PlainText, Statement
 from capabilities.statement_columns import build_event_columns
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
-from deployments.rules.events import TEXT_MAX, EventKind, News
+from deployments.rules.events import EventKind, News
+from deployments.rules.node_notices import dump_node_notices, has_node_notice, load_node_notices
+from deployments.statements.attempts import ServiceStarted, ServiceStarting
+from deployments.statements.service_notices import ServiceNotice
 from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
@@ -71,16 +74,15 @@ def batch_timeline_events() -> Iterator[None]:
 def retract_start_events(instance: Allocation) -> None:
     """Correct the lines about the last start of an instance whose command turns out not to have run.
 
-    A container's init starts even if the command does not exist, and only its exit tells. The lines are reworded and
+    A container's init starts even if the command does not exist, and only its exit tells. The lines are replaced and
     not deleted, because clients follow a timeline by counting its lines.
     """
     lines = DeploymentEvent.objects.filter(deployment=instance.deployment_id)
-    start = lines.filter(
-        allocation=instance, kind=EventKind.ALLOCATION, data__status=states.AllocationStatus.RUNNING
-    ).last()
-    if start is None:
+    start = lines.filter(allocation=instance, code=ServiceStarted.code).last()
+    if start is None or not isinstance(started := start.statement, ServiceStarted):
         return
-    lines.filter(pk=start.pk).update(text=start.text.replace(" started", " is starting", 1))
+    starting = ServiceStarting(started.service, started.machine, started.is_remote, started.failures)
+    lines.filter(pk=start.pk).update(**build_event_columns(starting))
     for line in lines.filter(kind=EventKind.STATUS, pk__gt=start.pk):
         if summary := re.fullmatch(r"(\d+ allocations?) started", line.text):
             lines.filter(pk=line.pk).update(text=f"starting {summary[1]}")
@@ -91,16 +93,23 @@ def build_deployment_path(deployment_id: str) -> str:
     return f"/deployments/{deployment_id}/"
 
 
-def record_node_notice(instance: Allocation, text: str, **fields: Any) -> None:
-    """Add a line of an instance's node to the timeline, once. An orchestrator on another site gets it by the report."""
+def record_node_notice(instance: Allocation, notice: Statement, **data: Any) -> None:
+    """Add a notice of an instance's node to the timeline, once. A remote orchestrator gets it by the report."""
     rows = Allocation.objects.filter(pk=instance.pk)
-    recorded = rows.values_list("timeline_lines", flat=True).get()
-    if text not in recorded.splitlines():
-        lines = f"{recorded}{text}\n"
-        rows.update(timeline_lines=lines if len(lines) <= TEXT_MAX else lines[-TEXT_MAX:].partition("\n")[2])
-        record_timeline_event(
-            instance.deployment, EventKind.NOTICE, f"{instance}: {text}", allocation=instance, **fields
-        )
+    recorded = load_node_notices(*rows.values_list("timeline_lines", "timeline_statements").get())
+    if not has_node_notice(recorded, notice):
+        lines, documents = dump_node_notices([*recorded, notice])
+        rows.update(timeline_lines=lines, timeline_statements=documents)
+        event = ServiceNotice(instance.name, notice)
+        record_timeline_event(instance.deployment, EventKind.NOTICE, event, allocation=instance, **data)
+
+
+def is_on_timeline(deployment: Deployment, statement: Statement, *, since: datetime | None = None) -> bool:
+    """Return whether the timeline has an event with the same code and fields."""
+    events = deployment.events.filter(code=statement.code)
+    if since is not None:
+        events = events.filter(at__gte=since)
+    return any(event.statement == statement for event in events)
 
 
 def list_timeline_notices(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:

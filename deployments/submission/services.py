@@ -17,6 +17,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.access.open.claims import claim_web_addresses, require_unclaimed_addresses
 from deployments.access.open.publishing import transfer_publications
 from deployments.access.subnet.home_routers import find_sites_behind_routers, list_home_router_warnings
@@ -46,6 +47,7 @@ from deployments.spec.ensemble import EnsembleParseResult, Problem
 from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts, list_shared_writer_warnings
 from deployments.spec.ensemble.standby import list_standby_data_warnings
+from deployments.statements.submission import FileWarning, KeyWithoutEffect, Submitted
 from deployments.storage.files.services import require_uploaded_bundles
 from deployments.storage.recovery.notices import list_recovery_warnings
 from deployments.storage.secret.generation import generate_missing_secrets
@@ -206,7 +208,7 @@ def submit_deployment(
             updated_at=now,
         )
         record_timeline_event(
-            deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status
+            deployment, EventKind.STATUS, Submitted(str(owner)), actor=owner.did, to=deployment.status
         )
         record_affected_work(deployment.pk)
         if waits:
@@ -217,7 +219,7 @@ def submit_deployment(
         claim_web_addresses(deployment, config)
         record_version_notices(deployment, config, default_notices, submitted.parsed)
         for volume in volumes:
-            record_timeline_event(deployment, EventKind.NOTICE, volume.sentence, volume=volume.document())
+            record_timeline_event(deployment, EventKind.NOTICE, volume.statement, volume=volume.document())
         record_succession(deployment, predecessors)
         if not predecessors:  # otherwise the engine transfers them once the predecessors have ended
             transfer_publications(deployment, config, replaces=replace_same, now=now)
@@ -289,7 +291,7 @@ def resolve_queue_timeout_s(requested: float | None) -> float:
 def record_version_notices(
     deployment: Deployment,
     ensemble: Ensemble,
-    default_notices: Iterable[str],
+    default_notices: Iterable[Statement],
     parsed: EnsembleParseResult | None,
 ) -> None:
     """Record timeline notices for a version: applied defaults, warnings, and fields that have no effect."""
@@ -298,13 +300,9 @@ def record_version_notices(
         *list_shared_writer_warnings(ensemble),
         *list_recovery_warnings(deployment, ensemble),
     )
-    for text in (*default_notices, *(warning.message for warning in warnings)):
-        record_timeline_event(deployment, EventKind.NOTICE, text)
+    for event in (*default_notices, *(FileWarning(warning.message, warning.path) for warning in warnings)):
+        record_timeline_event(deployment, EventKind.NOTICE, event)
     if parsed:
-        for text in describe_ineffective_fields(parsed):
-            record_timeline_event(deployment, EventKind.NOTICE, text, in_vain=True)
-
-
-def describe_ineffective_fields(parsed: EnsembleParseResult) -> list[str]:
-    """Return a sentence for each field that has no effect; `spec/ensemble/unsupported_fields.py` lists them."""
-    return [f"{problem.path}: {problem.message}" for problem in parsed.effects.idle]
+        for problem in parsed.effects.idle:
+            event = KeyWithoutEffect(problem.path, problem.message)
+            record_timeline_event(deployment, EventKind.NOTICE, event, in_vain=True)

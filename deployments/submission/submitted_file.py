@@ -9,6 +9,7 @@ from typing import Any
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.placement.quota.services import load_account_limits
 from deployments.rules.overrides import Overrides, Setting, read_setting
 from deployments.rules.references import NO_OWNERS, NameOwners
@@ -21,13 +22,13 @@ from deployments.spec.ensemble.text.editing import (
     set_yaml_values,
     unwrap_ensemble_data,
 )
+from deployments.statements.submission import RuntimeQuotaApplied
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.image.services import resolve_disk_images
 from deployments.storage.secret.services import add_registry_logins
 from deployments.storage.volume.services import adopt_existing_volumes
 from deployments.submission.places import build_name_edits, build_pin_edits
 from node.capability.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
-from node.pages.rules.formats import format_time_span
 from node.selectors import host_node
 
 
@@ -123,7 +124,7 @@ def _record_override(submitted: SubmittedFile, setting: Setting) -> SubmittedFil
 
 def apply_site_defaults(
     owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS
-) -> tuple[Ensemble, list[str]]:
+) -> tuple[Ensemble, list[Statement]]:
     """Return the ensemble with references resolved and defaults applied, and notices that describe the defaults."""
     ensemble = add_registry_logins(owner, ensemble)
     ensemble = resolve_disk_images(owner, ensemble, name_owners)
@@ -148,10 +149,9 @@ def apply_max_runtime(ensemble: Ensemble, max_runtime_s: float | None) -> Ensemb
     return replace(ensemble, max_runtime_ns=min(ensemble.max_runtime_ns or requested_ns, requested_ns))
 
 
-def apply_runtime_quota(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
+def apply_runtime_quota(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[Statement]]:
     """Return the ensemble, with the owner's quota as `max_runtime` if it has none, and notices about that."""
     limit = load_account_limits(owner)[0].running_time_s
     if limit is None or ensemble.max_runtime_ns:
         return ensemble, []
-    text = f"max_runtime: {format_time_span(limit)}, the quota of running time"
-    return replace(ensemble, max_runtime_ns=limit * 10**9), [text]
+    return replace(ensemble, max_runtime_ns=limit * 10**9), [RuntimeQuotaApplied(limit)]

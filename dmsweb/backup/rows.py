@@ -11,11 +11,13 @@ from django.db import connection
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.statement_columns import build_event_columns
 from deployments.access.logs.text import build_log_notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsCopy, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.formats.results import AttemptResults
+from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from dmsweb.backup.contents import BackupOmission
 from node.backup.selectors import list_unfinished_backup_runs
@@ -32,10 +34,11 @@ from workers.storage.site.objects import reconcile_stored_objects
 from workers.streams.log.files import MISSING
 from workers.streams.log.storage import RESULTS, get_attempt_folder
 
-NOT_HELD: Final = "not in the backup from which this site was restored"
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
-NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} volumes publish"
-NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} deployments vm image add"
+NO_DATASET: Final = f"its files were {NOT_IN_BACKUP}: publish it again with {DMS} volumes publish"
+NO_IMAGE: Final = (
+    f"its file was {NOT_IN_BACKUP}: delete it, and add it again with {DMS} deployments vm image add"
+)
 
 
 def collect_vm_image_files(home: Path) -> dict[str, Path]:
@@ -156,9 +159,9 @@ def _mark_results() -> None:
             and any(event.data.get("places", ()))
             and not (attempts.load_stored_attempts(row, RESULTS) or find_results_archive(row))
         ):
-            explanation = f"they were {NOT_HELD}"
+            explanation = f"they were {NOT_IN_BACKUP}"
             changed = {
-                "text": f"{event.text}; {explanation}",
+                **build_event_columns(ResultsNotInBackup(event.statement)),
                 "data": asdict(AttemptResults(left_out=(explanation,))),
             }
             DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
@@ -183,12 +186,10 @@ def _mark_logs() -> None:
         if row.attempt not in attempts.load_stored_attempts(row, attempts.LOG)
     ]
     DeploymentEvent.objects.bulk_create(
-        DeploymentEvent(
-            deployment_id=key, kind=EventKind.NOTICE, text=f"the logs of ended allocations were {NOT_HELD}"
-        )
+        DeploymentEvent(deployment_id=key, kind=EventKind.NOTICE, **build_event_columns(LogsNotInBackup()))
         for key in {row.deployment_id for row in lacking}
     )
     for allocation in lacking:
         folder = get_attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (folder / MISSING).write_bytes(build_log_notice(f"log not kept: it was {NOT_HELD}")[2])
+        (folder / MISSING).write_bytes(build_log_notice(f"log not kept: it was {NOT_IN_BACKUP}")[2])

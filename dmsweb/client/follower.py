@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypedDict
 
-from capabilities.rules.legacy_text import is_building_image, is_start_blocked
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
+from deployments.rules.progress import ProgressKind, resolve_progress_kind
 from deployments.rules.states import RUNNING, TERMINAL, UPDATING
 from dmsweb.client import answers
 from dmsweb.client.attempt_log import AttemptLog, Phase
@@ -274,8 +274,8 @@ class DeploymentFollower:
         if reason and (is_between_machines or deployment.get("awaits") or deployment.get("queued_at")):
             return Waiting(reason if reason.startswith("wait") else f"waiting: {reason}")
         for instance in live:
-            if instance["status"] == "pending" and is_start_blocked(progress := instance.get("progress", "")):
-                return Waiting(f"{instance['name']} {progress}")
+            if instance["status"] == "pending" and _get_progress_kind(instance) is ProgressKind.BLOCKED:
+                return Waiting(f"{instance['name']} {instance['progress']}")
         for log in self._logs:
             if log.is_machine_unreachable and not log.has_ended:
                 machine = format_machine_name(log.instance)
@@ -344,7 +344,10 @@ class DeploymentFollower:
 def _find_newest_attempt(instance: answers.Allocation) -> int:
     """Return the last attempt that may have a log. A pending instance already has the number of its next one."""
     attempt = instance["attempt"]
-    if instance["status"] in ("pending", "standby") and not is_building_image(instance.get("progress", "")):
+    if (
+        instance["status"] in ("pending", "standby")
+        and _get_progress_kind(instance) is not ProgressKind.BUILDING
+    ):
         return max(attempt - 1, 0)
     return attempt or 1  # the log of the first attempt begins with the build before it
 
@@ -381,3 +384,7 @@ def join_lines(
                 if line := buffers.pop(log).flush():
                     yield LogText(log, line)
         yield event
+
+
+def _get_progress_kind(instance: answers.Allocation) -> ProgressKind:
+    return resolve_progress_kind(instance.get("progress_kind"), instance.get("progress", ""))

@@ -68,7 +68,7 @@ def test_shop_example_is_translated_deployed_and_serves_requests(onboarded: Site
         assert set(found) == {"web", "database", "cache", "worker", "migrate"}
         # Running says that the web server's start has come, and that waits for the end of this.
         assert (found["migrate"]["type"], found["migrate"]["status"]) == ("task", "completed")
-        assert moment(shown, "migrate completed") < moment(shown, "web started")
+        assert moment(shown, "migrate finished") < moment(shown, "web started")
         assert wait_for_page(get_public_port(found["web"]), "/") == "hello from cache\n"
         wait_for(
             lambda: "worked" in read_log(onboarded, shown, "worker"),

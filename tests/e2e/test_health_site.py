@@ -49,8 +49,8 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
     assert named(shown, "one")["health"] == "healthy"
     assert named(shown, "one")["health_detail"].startswith("GET /health -> 200 after ")
     texts = [event["text"] for event in shown["events"]]
-    healthy = next(index for index, text in enumerate(texts) if text.startswith("here.one is healthy: GET"))
-    assert texts.index("here.one started") < healthy < texts.index("here.two started")
+    healthy = next(index for index, text in enumerate(texts) if text.startswith("one is healthy: GET"))
+    assert texts.index("one started") < healthy < texts.index("two started")
     assert "healthy" in live.cli("show", deployment).stdout
     assert {item["health"] for item in live.json("get", "allocations")["items"]} >= {"healthy", ""}
 

@@ -81,7 +81,7 @@ def test_a_hook_that_fails_fails_the_start(
 ) -> None:
     deployment = deployed(site, **{kind: ["sleep 0.5", "echo why; exit 7", "echo never"]})
     assert log(reaches(site, deployment, states.FAILED)) == lines
-    assert f"here.app failed with exit code 7 from its {kind} hook 2" in timeline(deployment)
+    assert f"app failed with exit code 7 from its {kind} hook 2" in timeline(deployment)
     assert left(docker_client, deployment) == []
 
 

@@ -54,4 +54,4 @@ def test_evicted_job_continues_with_its_results(bed, tmp_path, owner_is_current)
     wait_for(lambda: owner.cli(*copy, check=False).returncode == 0, what="the results", timeout_s=120)
     assert (tmp_path / "out/second").read_text() == "continued\n"
     events = owner.read("/events/", kind="notice")["items"]
-    assert any(event["data"].get("code") == "older_provider" for event in events) == owner_is_current
+    assert any(event.get("code") == "site_discards_results" for event in events) == owner_is_current

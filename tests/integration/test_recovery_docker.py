@@ -208,7 +208,7 @@ def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
     assert [one["cause"] for one in reversed(attempts)] == [*causes, ""]
     for _, cause, words in FAILURES.values():
         told = deployment.events.filter(kind="recovery", allocation=after["b"], data__cause=cause)
-        assert any(f"{after['b']} will restart in 0.1 s: " in one.text for one in told), cause
+        assert any("b will restart in 0.1 s: " in one.text for one in told), cause
         assert any(words in one.text for one in told), words
         assert words in page
 

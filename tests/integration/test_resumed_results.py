@@ -130,7 +130,7 @@ def test_checkpoint_restores_the_results_by_path(failed, node):
     )
     deployment_advance(elsewhere.pk)
     elsewhere.instances.update(checkpoint=digest)
-    assert (read_output(run_attempt(elsewhere)), note) == ("found epoch0", "")
+    assert (read_output(run_attempt(elsewhere)), note) == ("found epoch0", None)
 
 
 def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(failed):

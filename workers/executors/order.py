@@ -9,6 +9,7 @@ from typing import Protocol
 
 from deployments.lifecycle.allocation.rules.names import InstanceNames
 from deployments.rules.ports import PortBinding
+from deployments.rules.progress import Progress
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.networks import NetworkAttachment
 from deployments.spec.formats.entries import BundleEntry
@@ -159,7 +160,7 @@ class ExecutionRequest(WorkOrder):
     covers: SecretMasks = field(default=SecretMasks(), repr=False)
     # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
     too_large: Callable[[int], str] = lambda bytes_: ""
-    progress: Callable[[str], None] = lambda text: None
+    progress: Callable[[str | Progress], None] = lambda text: None
     # This and `progress` raise `node.workers.stopping.Interrupted` when the start is left to another worker.
     cancelled: Callable[[], bool] = lambda: False
 

@@ -16,6 +16,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.progress import Progress
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import RegistryLogin
@@ -247,9 +248,9 @@ def pull_requested_image(node: Node, inventory: ImageInventory, row: Image) -> N
     """Pull an image that somebody has asked for, and store the result."""
     live = True
 
-    def report_progress(text: str) -> None:
+    def report_progress(progress: str | Progress) -> None:
         nonlocal live
-        live = record_pull_progress(row, text)
+        live = record_pull_progress(row, str(progress))
 
     request = ExecutionRequest(
         execution_id=f"image-{row.pk}",

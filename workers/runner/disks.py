@@ -16,7 +16,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import get_allocation_executor
 from workers.storage.volume.limits import (
     compute_allocation_limits,
-    describe_largest_disk_use,
+    find_largest_disk_use,
     is_near_limit,
     warn_near_disk_limit,
 )
@@ -44,17 +44,17 @@ def enforce_disk_limit(allocation: Allocation, in_volumes: int = 0) -> int:
         used = measure_disk(allocation, in_volumes)
         if not is_near_limit(used, granted):
             return used
-        describe_location = partial(
-            describe_largest_disk_use, allocation, get_allocation_executor(allocation), used - in_volumes
+        find_location = partial(
+            find_largest_disk_use, allocation, get_allocation_executor(allocation), used - in_volumes
         )
         if used <= granted:
             if not allocation.parsed_spec.resources.uses_free_disk:  # `free_disk` knows their limit
-                warn_near_disk_limit(allocation, used, granted, place=describe_location)
+                warn_near_disk_limit(allocation, used, granted, place=find_location)
             return used
         volume_note = f" ({format_byte_size(in_volumes)} of that to its volumes)" if in_volumes else ""
         detail = (
             f"wrote {format_byte_size(used, up=True)}{volume_note}, and its limit is {format_byte_size(granted)}; "
-            f"most of it is in {describe_location()}"
+            f"most of it is in {find_location()}"
         )
         _kill_for_disk(allocation, detail)
     except ExecutorError as error:

@@ -6,8 +6,10 @@ from django.utils import timezone
 
 from deployments.models import Allocation
 from deployments.remote.services.jobs import compute_stop_grace_s
+from deployments.rules.events import FIELD_MAX
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.workload.hooks import PRE_STOP_MIN_S
+from deployments.statements.service_notices import PreStopHooksFailed, PreStopHooksNotAllowed
 from deployments.storage.secret.services import load_secret_masks
 from node.allowance.services import load_allowance_names
 from workers.executors.base import Runtime
@@ -28,17 +30,16 @@ def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> 
     masks = load_secret_masks(allocation)
     needs_privilege = any(hook.privileged for hook in hooks)
     if needs_privilege and "privileged" not in load_allowance_names(allocation.node, allocation.owner):
-        failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"
-    else:
-        job.report_progress("runs its pre_stop hooks")
-        failure = executor.run_pre_stop_hooks(
-            allocation.execution_id,
-            hooks,
-            within_s=within_s,
-            covers=masks,
-            cancelled=lambda: compute_stop_grace_s(allocation, timezone.now(), within_s) < within_s,
-        )
+        record_node_notice(allocation, PreStopHooksNotAllowed(allocation.attempt))
+        return
+    job.report_progress("runs its pre_stop hooks")
+    failure = executor.run_pre_stop_hooks(
+        allocation.execution_id,
+        hooks,
+        within_s=within_s,
+        covers=masks,
+        cancelled=lambda: compute_stop_grace_s(allocation, timezone.now(), within_s) < within_s,
+    )
     if failure:
-        record_node_notice(
-            allocation, f"{masks.mask_text(failure)}; attempt {allocation.attempt} is stopped all the same"
-        )
+        error = masks.mask_text(failure)[:FIELD_MAX]
+        record_node_notice(allocation, PreStopHooksFailed(allocation.attempt, error))

@@ -10,6 +10,7 @@ from typing import Final, TypedDict
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import InstanceReport, ReportReceipt
 from deployments.models import Allocation
+from deployments.rules.progress import NO_PROGRESS, Progress
 from node.workers.stopping import raise_if_stopping
 
 # An action is a generator. It yields a report and is resumed with a receipt once the report is stored.
@@ -41,17 +42,19 @@ class InstanceWork:
     # The runner sets this when the site no longer wants the start.
     cancel_requested: bool = False
     # The action sets these.
-    progress: str = ""
+    progress: Progress = NO_PROGRESS
     ended: list[str] = field(default_factory=list)  # ids of executions found to have ended
     pause_s: float = 0.0  # delay before this action may be repeated
     needs_advance: bool = False  # whether the engine should advance the deployment
     _woke_runner_at: float = 0.0
 
-    def report_progress(self, text: str = "") -> None:
-        """Set the progress text that users see. Raise Interrupted if the worker is stopping."""
+    def report_progress(self, progress: str | Progress = "") -> None:
+        """Set the progress that users see. Raise Interrupted if the worker is stopping."""
         raise_if_stopping()
-        self.progress = text or self.progress
-        if text and time.monotonic() - self._woke_runner_at >= PROGRESS_EVERY_S:
+        if not progress:
+            return
+        self.progress = _to_progress(progress)
+        if time.monotonic() - self._woke_runner_at >= PROGRESS_EVERY_S:
             self._woke_runner_at = time.monotonic()
             self.wake_runner()
 
@@ -60,7 +63,11 @@ class InstanceWork:
         raise_if_stopping()
         return self.cancel_requested
 
-    def retry_later(self, text: str = "") -> None:
-        """Have the action retried at the next sweep or change of its deployment. `text` is the reason shown."""
-        self.progress = text
+    def retry_later(self, reason: str | Progress = "") -> None:
+        """Have the action retried at the next sweep or change of its deployment. Users see the `reason`."""
+        self.progress = _to_progress(reason)
         self.pause_s = NUMBERS.sweep_idle_s
+
+
+def _to_progress(progress: str | Progress) -> Progress:
+    return Progress(progress) if isinstance(progress, str) else progress

@@ -21,6 +21,7 @@ from deployments.lifecycle.allocation.services.names import (
     resolve_drain_period_s,
 )
 from deployments.models import Allocation
+from deployments.rules.progress import NO_PROGRESS
 from node.selectors import get_local_node_ids
 from node.workers.locks import hold_file_lock
 from workers.executors.base import ExecutorError
@@ -118,5 +119,5 @@ def drain_connections(job: InstanceWork) -> bool:
             get_allocation_executor(allocation).drain(allocation.execution_id, timeout_s, quiet_s, on_wait)
     except ExecutorError as error:
         logger.warning("draining %s: %s; it is stopped all the same", allocation.pk, error.detail)
-    job.progress = ""
+    job.progress = NO_PROGRESS
     return True

@@ -11,7 +11,7 @@ from django.conf import settings
 from deployments.access.firewall.selectors import adapt_environment_to_egress, compute_deployment_egress
 from deployments.lifecycle.allocation.rules.names import build_instance_names, list_subnet_attachments
 from deployments.lifecycle.allocation.rules.stop_timeout import resolve_stop_timeout_s
-from deployments.lifecycle.rights.rules import RESTRICTIONS_TEXT, ContainerRights
+from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.lifecycle.rights.services import resolve_container_rights
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
@@ -19,8 +19,8 @@ from deployments.remote.lending.pauses import find_guest_grace_s
 from deployments.rules.confinement import list_execution_violations
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
+from deployments.statements.service_notices import DefaultRightsWithdrawn
 from deployments.storage.image.retention import record_instance_image, resolve_pinned_image
-from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import Cause, Executor, ExecutorError
@@ -137,9 +137,7 @@ def _resolve_start_rights(instance: Allocation) -> ContainerRights:
         and not resolve_container_rights(instance.node, instance.owner).are_default
     ):
         Allocation.objects.filter(pk=instance.pk).update(rights=ContainerRights.TIGHT)
-        record_node_notice(
-            instance, f"the allowance {DEFAULT_RIGHTS} is withdrawn: it runs {RESTRICTIONS_TEXT}"
-        )
+        record_node_notice(instance, DefaultRightsWithdrawn())
         return ContainerRights.TIGHT
     return rights
 

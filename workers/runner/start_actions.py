@@ -13,7 +13,6 @@ from django.db import Error as DatabaseFault
 from django.utils import timezone
 
 from capabilities.rules.full_disk import find_disk_full_refusal
-from capabilities.rules.legacy_text import BLOCKED_PROGRESS_PREFIX
 from deployments.access.subnet.services import describe_link_wait
 from deployments.lifecycle.allocation.rules.assignments import (
     ExecutionEnd,
@@ -28,7 +27,9 @@ from deployments.lifecycle.allocation.services.recovery import (
 )
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record_timeline_event
+from deployments.rules.progress import build_blocked_progress
+from deployments.services.timeline import is_on_timeline, record_timeline_event
+from deployments.statements.volumes import WaitsForVolumeFiles, describe_missing_volume
 from deployments.storage.secret.services import load_secret_masks
 from deployments.storage.volume.services import describe_stopping_writer
 from deployments.storage.volume.unnamed import VolumeBusyError, record_unused_volumes
@@ -47,8 +48,8 @@ from workers.storage.files.restoring import ResultsUnavailableError
 from workers.storage.secret.delivery import SecretsUnavailableError, attach_secrets
 from workers.storage.volume.services import (
     VOLUME_METER,
-    describe_missing_volume_wait,
     describe_volume_copy_wait,
+    find_missing_volume,
     may_use_volumes,
 )
 from workers.storage.volume.unnamed import UnnamedVolumes
@@ -148,12 +149,14 @@ def _list_ended_dependencies(allocation: Allocation) -> list[str]:
 def _postpone_if_volume_missing(job: InstanceWork) -> bool:
     """Postpone the action and return True if the folder of one of its volumes is missing."""
     allocation = job.allocation
-    if problem := describe_missing_volume_wait(allocation):
-        job.retry_later(f"{BLOCKED_PROGRESS_PREFIX}{problem}")
-        if allocation.progress != job.progress[:120]:
-            text = f"{allocation} {job.progress}"
-            record_timeline_event(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
-    return bool(problem)
+    if volume := find_missing_volume(allocation):
+        job.retry_later(build_blocked_progress(describe_missing_volume(volume)))
+        event = WaitsForVolumeFiles(allocation.name, volume)
+        if not is_on_timeline(
+            allocation.deployment, event, since=allocation.started_at or allocation.created_at
+        ):
+            record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
+    return bool(volume)
 
 
 def _launch(job: InstanceWork) -> Execution:

@@ -29,6 +29,7 @@ from deployments.lifecycle.allocation.services.reports import store_instance_rep
 from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK, wake_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.progress import NO_PROGRESS, Progress, resolve_progress_kind
 from deployments.services.batches import run_batch_isolating_failures
 from node.logger.rules.context import get_request_id
 from node.selectors import get_local_node_ids
@@ -191,23 +192,23 @@ class NodeRunner:
     def _store_reports(self, tasks: Sequence[RunningAction]) -> None:
         """Store the actions' reports and progress texts, and resume the actions that wait for a receipt."""
         waiting = {task: task.report for task in tasks if task.report}
-        progress_texts = {task: task.job.progress for task in tasks if task not in waiting}
+        progress_by_task = {task: task.job.progress for task in tasks if task not in waiting}
         # Block the deployment before the exit is stored, or the engine could end it while the execution still
         # exists.
         for task, report in waiting.items():
             task.removing = isinstance(report, EndedReport)
         progress = [
-            ProgressReport(**build_attempt_fields(task.job.allocation), text=text)
-            for task, text in progress_texts.items()
+            ProgressReport(**build_attempt_fields(task.job.allocation), text=current.text, kind=current.kind)
+            for task, current in progress_by_task.items()
         ]
         receipts = store_instance_reports([*waiting.values(), *progress])
-        for task, text in progress_texts.items():
-            task.stored_progress = text
+        for task, current in progress_by_task.items():
+            task.stored_progress = current
         # The receipts are in report order. The extra ones belong to progress reports, which nothing waits for.
         for task, receipt in zip(waiting, receipts, strict=False):
             task.report = None
-            task.stored_progress = ""
-            task.job.progress = ""
+            task.stored_progress = NO_PROGRESS
+            task.job.progress = NO_PROGRESS
             task.job.needs_advance |= receipt.stored
             self._spawn(partial(self._resume_task, task, receipt))
 
@@ -294,7 +295,10 @@ def _build_tasks(
         instance = instances.get(action.assignment.key)
         if instance is None or instance.execution_id != action.assignment.execution_id:
             continue
-        job = InstanceWork(instance, notify, progress=instance.progress)
+        progress = Progress(
+            instance.progress, resolve_progress_kind(instance.progress_kind, instance.progress)
+        )
+        job = InstanceWork(instance, notify, progress=progress)
         tasks.append(RunningAction(action, job, request_ids.get(instance.deployment_id, "")))
     return tasks
 

@@ -15,6 +15,7 @@ from deployments.entry.checks import is_ssh_login_revoked
 from deployments.models import SshLogin
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.access import SshLoginRevoked
 from workers.executors.base import ExecutorError
 from workers.executors.commands import CommandTimeoutError, wait_for_command
 from workers.executors.ssh_scripts import build_kill_argv
@@ -36,9 +37,9 @@ def end_revoked_ssh_logins(terminals: TerminalSource) -> None:
             logger.warning("the processes of the revoked %s will be ended later: %s", login, failure)
             continue
         allocation = login.allocation
-        text = f"an ssh login of {login.owner} was revoked: anything it had left running in {allocation} was killed"
+        event = SshLoginRevoked(allocation.name, str(login.owner))
         with transaction.atomic():
-            record_timeline_event(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
+            record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
             broadcast_deployment_change(allocation.deployment)
             login.delete()
 

@@ -19,6 +19,7 @@ from capabilities.key.custody import seal_secret, unseal_secret
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.legacy_text import SESSION_END_PREFIX
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.statements import Statement
 from capabilities.rules.supplies import Supply
 from capabilities.services import record_audit_entry
 from deployments.access.exec.rules import AUDIT_CHARS, describe_session_end, format_command_line
@@ -28,6 +29,7 @@ from deployments.models import Allocation, ExecSession
 from deployments.rules.browsing import CHANGING, describe_file_action
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.access import CommandExecuted, FilesChanged, InputAttached
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Volume
 
@@ -80,7 +82,7 @@ def create_exec_session(
             record_timeline_event(
                 allocation.deployment,
                 EventKind.EXEC,
-                _format_timeline_entry(command, owner, allocation),
+                _build_session_event(command, owner, allocation),
                 allocation=allocation,
                 actor=owner.did,
                 session=session.pk,
@@ -100,16 +102,14 @@ def _unseal_value(value: str) -> str:
     return unseal_secret(bytes.fromhex(value.removeprefix(SEALED)), PURPOSE).decode()
 
 
-def _format_timeline_entry(command: ExecCommand, owner: Identity, allocation: Allocation) -> str:
-    """Return the line of the timeline about a session."""
+def _build_session_event(command: ExecCommand, owner: Identity, allocation: Allocation) -> Statement:
     if command.attach:
-        return f"input by {owner} for {allocation}"
+        return InputAttached(allocation.name, actor=str(owner))
     if command.files:
-        return (
-            f"files by {owner} in {allocation}: "
-            f"{describe_file_action(command.files, format_command_line(command.argv[:1]))}"
-        )
-    return f"exec by {owner} in {allocation}: {format_command_line(mask_env_values(command.argv))}"
+        path = format_command_line(command.argv[:1])
+        return FilesChanged(allocation.name, command.files, path, actor=str(owner))
+    command_line = format_command_line(mask_env_values(command.argv))
+    return CommandExecuted(allocation.name, command_line, actor=str(owner))
 
 
 def _require_session_capacity(owner: Identity, allocation: Allocation | None, now: datetime) -> None:

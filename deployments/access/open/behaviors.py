@@ -22,6 +22,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.access import PortAccess, PortAccessChanged
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.site.selectors import get_apps_domain
@@ -166,7 +167,9 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         record_timeline_event(
             deployment,
             EventKind.PUBLISH,
-            f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {address.allocation}",
+            PortAccessChanged(
+                address.allocation, request.port, PortAccess(address.access), str(call.invoker)
+            ),
             allocation=allocation,
             actor=call.invoker.did,
         )

@@ -20,7 +20,6 @@ from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import (
     PUBLISH,
-    describe_publication,
     hash_access_secret,
     parse_custom_domain,
 )
@@ -35,6 +34,13 @@ from deployments.services.timeline import broadcast_deployment_change, record_ti
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.manifest import format_manifest_key
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.access import (
+    PublicationEnded,
+    PublicationInherited,
+    PublicationNotAllowed,
+    PublicationStaysWithOther,
+    ServiceTokensInherited,
+)
 from node.site.selectors import get_apps_domain, list_own_hostnames
 
 
@@ -85,27 +91,17 @@ def transfer_publications(new: Deployment, ensemble: Ensemble, *, replaces: bool
         token.pk for token in former if token.address.service in names and succeeds(token.deployment)
     ]:
         ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
-        record_timeline_event(
-            new, EventKind.NOTICE, "the service tokens of the former version now open this one"
-        )
+        record_timeline_event(new, EventKind.NOTICE, ServiceTokensInherited())
     for address, old, publisher in _iter_former_publications(new, ensemble, now):
-        private = f"port {address.port} of {address.allocation} is not public"
+        service, port = address.allocation, address.port
         if not succeeds(old):
-            record_timeline_event(new, EventKind.NOTICE, f"{private}; that of {old} is")
+            record_timeline_event(new, EventKind.NOTICE, PublicationStaysWithOther(service, port, str(old)))
         elif describe_access_denial(publisher, new, PUBLISH):
-            record_timeline_event(
-                new,
-                EventKind.NOTICE,
-                f"{private}: {publisher} published the former version, and may not publish this one",
-            )
+            record_timeline_event(new, EventKind.NOTICE, PublicationNotAllowed(service, port, str(publisher)))
         else:
             WebAddress.objects.filter(pk=address.pk).update(deployment=new)
-            description = describe_publication(
-                address.allocation, address.port, address.link_ends_at, on_demand=ensemble.on_demand
-            )
-            record_timeline_event(
-                new, EventKind.NOTICE, f"public, as the former version was: {description}", public=True
-            )
+            event = PublicationInherited(service, port, address.link_ends_at, on_demand=ensemble.on_demand)
+            record_timeline_event(new, EventKind.NOTICE, event, public=True)
 
 
 def list_inherited_publications(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
@@ -165,8 +161,9 @@ def sync_publications(deployment: Deployment) -> None:
         revoke_service_tokens(tokens.filter(address=address))
         if address.deployment_id == deployment.pk:
             publish_address(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
-            text = f"port {address.port} of {address.allocation} is no longer public: the service is gone"
-            record_timeline_event(deployment, EventKind.PUBLISH, text)
+            record_timeline_event(
+                deployment, EventKind.PUBLISH, PublicationEnded(address.allocation, address.port)
+            )
 
 
 def delete_publications(deleted: Iterable[Deployment]) -> None:

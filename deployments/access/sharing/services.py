@@ -18,6 +18,7 @@ from deployments.models import Deployment, Sharing
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.access import SharedWithPerson
 from node.pages.live import publish_live_update
 
 
@@ -64,17 +65,17 @@ def _set_person_level(
             )  # `announce` no longer reaches the pages of this person
             if not deployment.sharings.filter(identity=person).delete()[0]:
                 raise _build_not_shared_refusal(deployment, str(person))
-            text = f"no longer shared with {person}"
+
         else:
             Sharing.objects.update_or_create(
                 deployment=deployment, identity=person, defaults={"level": level}
             )
-            text = f"shared with {person}, who may {level} it"
             notify_of_sharing(deployment, person, level, actor=actor)
         broadcast_rights_change(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)
-        record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
+        event = SharedWithPerson(str(person), level, str(actor))
+        record_timeline_event(deployment, EventKind.NOTICE, event, actor=actor.did)
         broadcast_deployment_change(deployment)
 
 

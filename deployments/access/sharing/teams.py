@@ -21,6 +21,7 @@ from deployments.services.timeline import (
     build_deployment_path,
     record_timeline_event,
 )
+from deployments.statements.access import SharedWithTeam
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_person
 from node.pages.live import format_account_group, publish_live_update
@@ -125,8 +126,8 @@ def set_deployment_team(
         broadcast_rights_change(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
         Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
         deployment.team, deployment.team_level = team, level
-        text = f"shared with the team {team}" if team else "no longer shared with a team"
-        record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
+        event = SharedWithTeam(str(team) if team else None, str(actor))
+        record_timeline_event(deployment, EventKind.NOTICE, event, actor=actor.did)
         broadcast_deployment_change(deployment)
         for member in Identity.objects.filter(team_memberships__team=team) if team and notify_members else ():
             notify_of_sharing(deployment, member, None, actor=actor)

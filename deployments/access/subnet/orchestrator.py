@@ -15,6 +15,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.access.subnet.clients.selectors import ExtraMembers, load_extra_members
 from deployments.access.subnet.machines import SubnetMachine, load_subnet_machines
 from deployments.access.subnet.rules import planning
@@ -31,9 +32,15 @@ from deployments.access.subnet.rules.wire import MEMBERS_MAX, NetworkPlan, Repor
 from deployments.access.subnet.services import distribute_network_plan, set_subnet_flag, store_router_reports
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment, Part, Subnet
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.private_network import (
+    NetworkLinkLost,
+    NetworkLinkRestored,
+    OutsidePrivateNetwork,
+    PrivateNetworkIncomplete,
+)
 from node.models import Node
 from node.wake import enqueue_on_commit
 
@@ -228,7 +235,7 @@ class _SubnetReconciler:
         routing: Collection[str],
     ) -> None:
         for key in sorted(problems.keys() - self.subnet.troubles.keys()):
-            self._record_event(EventKind.NOTICE, f"not in the private network: {problems[key]}")
+            self._record_event(EventKind.NOTICE, OutsidePrivateNetwork(problems[key][:FIELD_MAX]))
         values = {
             "plan": plan.model_dump(mode="json") if plan else {},
             "reports": {key: report for key, report in self.subnet.reports.items() if key in routing},
@@ -252,16 +259,13 @@ class _SubnetReconciler:
                 self._schedule_recheck(NUMBERS.subnet_direct_s)
             should_report = not outage.told and outage.has_lasted(NUMBERS.subnet_down_s, self.now)
             if should_report:
-                between = f"{names[outage.left]} and {names[outage.right]}"
-                self._record_event(
-                    EventKind.RECOVERY, f"no way between {between} since {outage.since:%H:%M:%S} UTC"
-                )
+                event = NetworkLinkLost(names[outage.left], names[outage.right], outage.since)
+                self._record_event(EventKind.RECOVERY, event)
             current.append(outage.model_copy(update={"told": True}) if should_report else outage)
         for outage in previous.values():
             if outage.told and {outage.left, outage.right} <= names.keys():
                 self._record_event(
-                    EventKind.RECOVERY,
-                    f"{names[outage.left]} and {names[outage.right]} reach each other again",
+                    EventKind.RECOVERY, NetworkLinkRestored(names[outage.left], names[outage.right])
                 )
         return tuple(current)
 
@@ -276,14 +280,14 @@ class _SubnetReconciler:
             until = min(until, since + (self.deployment.deadline_at - since) / 2)
         if self.now < until:
             return wait_reason, memory
-        self._record_event(EventKind.NOTICE, f"starting without the whole private network: {wait_reason}")
+        self._record_event(EventKind.NOTICE, PrivateNetworkIncomplete(wait_reason[:FIELD_MAX]))
         return "", memory.model_copy(update={"hurried": self.deployment.attempt})
 
     def _schedule_recheck(self, after_s: float) -> None:
         enqueue_on_commit(ADVANCE_TASK, self.deployment.pk, queue="orchestrator", after_s=after_s)
 
-    def _record_event(self, kind: EventKind, text: str) -> None:
-        record_timeline_event(self.deployment, kind, text[:1000])
+    def _record_event(self, kind: EventKind, event: Statement) -> None:
+        record_timeline_event(self.deployment, kind, event)
 
 
 def find_part_network_plan(part: Part) -> dict[str, Any] | None:

@@ -163,6 +163,7 @@ class AllocationSerializer(OpenChoicesSerializer[Allocation]):
             "reason",
             "detail",
             "progress",
+            "progress_kind",
             "exit_code",
             "health",
             "health_detail",

@@ -26,6 +26,7 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import AllocationStatus, Desired, Resume, UpdateState
 from deployments.services.timeline import build_deployment_path
+from deployments.statements.service_notices import ResultsNearlyTooLarge, ServiceNotice
 from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
@@ -241,7 +242,9 @@ def _build_limit_notice(event: DeploymentEvent) -> DeploymentNotice | None:
     if percent := event.data.get("disk_percent"):
         text = f"{row.name} has written {percent} % of the disk that it may use. At the limit it ends."
         return DeploymentNotice(Kind.NEARLY_USED, f"disk:{row.pk}", "has nearly filled its disk", text)
-    if percent := event.data.get("results_percent"):
+    statement = event.statement
+    if isinstance(statement, ServiceNotice) and isinstance(statement.notice, ResultsNearlyTooLarge):
+        percent = statement.notice.percent
         text = f"The results of {row.name} have {percent} % of the size that its machine keeps. The rest would be lost."
         return DeploymentNotice(Kind.NEARLY_USED, f"results:{row.pk}", "has very large results", text)
     left = format_time_span(event.data["idle_gpus"]["end_after_h"] * 3_600)

@@ -265,7 +265,7 @@ def build_change_plan_response(change: VersionChange) -> messages.ChangePlanResp
         selectors.defer_version_documents(deployment.versions.filter(pk=deployment.version_id))
     )
     writers = _describe_new_writers(load_version_ensemble(deployment.version_id), change.ensemble)
-    notes = [*(volume.sentence for volume in change.volumes), *change.notices, *change.kept_options]
+    notes = [*(volume.sentence for volume in change.volumes), *map(str, change.notices), *change.kept_options]
     discarded = list_discarded_files(change)
     notes += [*describe_discarded_files(discarded), *writers]
     if deployment.status in states.TERMINAL:

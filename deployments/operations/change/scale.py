@@ -29,6 +29,7 @@ from deployments.spec.ensemble.text.editing import (
     set_yaml_values,
     unwrap_ensemble_data,
 )
+from deployments.statements.submission import FileWarning
 
 
 def build_scale_change(
@@ -39,7 +40,11 @@ def build_scale_change(
     _require_no_paused_update(deployment)
     text, parsed, ensemble = scale_version(deployment, deployment.version, replicas, spread=spread)
     change = build_version_change(deployment, author, ensemble, source=text, triggers=ChangeTriggers.NOTHING)
-    spread_warnings = [warning.message for warning in parsed.warnings if warning.path.endswith(".spread")]
+    spread_warnings = [
+        FileWarning(warning.message, warning.path)
+        for warning in parsed.warnings
+        if warning.path.endswith(".spread")
+    ]
     return replace(change, notices=[*change.notices, *spread_warnings])
 
 

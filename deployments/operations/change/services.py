@@ -12,6 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.statements import Statement
 from deployments.access.open.claims import claim_web_addresses
 from deployments.engine.advance import lock_deployment
 from deployments.engine.desired_state import start_ended_deployment
@@ -75,7 +76,7 @@ class VersionChange:
     source: str
     difference: Difference
     volumes: list[VolumeDescription]
-    notices: list[str]
+    notices: list[Statement]
     parsed: EnsembleParseResult | None
     name_owners: NameOwners
     restores: int | None = None
@@ -232,7 +233,7 @@ def apply_version_change(
         record_version_notices(
             deployment,
             ensemble,
-            [*change.notices, *(volume.sentence for volume in new_volumes)],
+            [*change.notices, *(volume.statement for volume in new_volumes)],
             change.parsed,
         )
     return version

@@ -10,6 +10,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from capabilities.services import get_api_scope, get_scoped_deployment_id
 from deployments.access.open.rules import hash_access_secret
 from deployments.access.sharing.checks import find_capability_refusal
@@ -23,6 +24,7 @@ from deployments.operations.hook.selectors import (
 )
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.access import HookCreated, HookRemoved
 
 
 def create_or_renew_hook(
@@ -54,7 +56,7 @@ def create_or_renew_hook(
         hook.workflow = hook.workflow if workflow is None else workflow.strip()
         hook.created_at, hook.expires_at = now, scope.until if scope else None
         hook.save()
-        _record_hook_change(deployment, by, "renewed the hook" if renew else "created a hook")
+        _record_hook_change(deployment, by, HookCreated(by.name, is_renewal=renew))
     return secret
 
 
@@ -63,7 +65,7 @@ def remove_hook(deployment: Deployment, *, by: Identity) -> None:
     with transaction.atomic():
         if not Hook.objects.filter(deployment=lock_existing_deployment(deployment)).delete()[0]:
             raise _build_no_hook_refusal(deployment)
-        _record_hook_change(deployment, by, "removed the hook")
+        _record_hook_change(deployment, by, HookRemoved(by.name))
 
 
 def _require_may_create_hook(deployment: Deployment, by: Identity) -> None:
@@ -84,6 +86,6 @@ def _build_no_hook_refusal(deployment: Deployment) -> Refusal:
     return Refusal("no_hook", f"{deployment.name} has no hook", status=409, hint=hint)
 
 
-def _record_hook_change(deployment: Deployment, by: Identity, done: str) -> None:
-    record_timeline_event(deployment, EventKind.NOTICE, f"{by.name} {done}", actor=by.did)
+def _record_hook_change(deployment: Deployment, by: Identity, event: Statement) -> None:
+    record_timeline_event(deployment, EventKind.NOTICE, event, actor=by.did)
     broadcast_deployment_change(deployment)

@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Final
 
 from django.db import transaction
 from django.utils import timezone
@@ -32,19 +31,19 @@ from deployments.lifecycle.version.services import create_next_version
 from deployments.models import Allocation, Deployment, Version
 from deployments.operations.change.services import lock_existing_deployment
 from deployments.remote.rules.offline import describe_abandonment
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, UpdateState
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.availability import MoveAfterReached, OfflineMachineLeft
 from deployments.submission import gate
 from node.models import Node
 from node.pages.rules.local_time import format_local_time
 from node.workers.downtime import measure_downtime_s
 
 # The code of the timeline event of each try to move a job automatically.
-MOVE_AFTER: Final = "move_after"
 
 
 def require_leaving_jobs(deployment: Deployment, nodes: Collection[str]) -> list[Allocation]:
@@ -136,7 +135,11 @@ def leave_machines(
         reason = describe_abandonment(job.node.name)
         abandon_instances(Allocation.objects.filter(pk=job.pk), reason, now)
         record_timeline_event(
-            deployment, EventKind.RECOVERY, f"{job}: {reason}", actor=mover.did, cause=Cause.ABANDONED
+            deployment,
+            EventKind.RECOVERY,
+            OfflineMachineLeft(job.name, job.node.name),
+            actor=mover.did,
+            cause=Cause.ABANDONED,
         )
     broadcast_deployment_change(deployment)
     advance_without_bids(deployment)
@@ -182,9 +185,8 @@ def move_overdue_jobs(deployment_id: str, nodes: Collection[str], now: datetime)
     """Move jobs whose owner has chosen `move_after`. A move that cannot be made is tried again after a pause."""
     deployment = Deployment.objects.get(pk=deployment_id)
     recent = deployment.events.filter(at__gt=now - timedelta(seconds=NUMBERS.move_again_s))
-    if recent.filter(kind=EventKind.RECOVERY, data__code=MOVE_AFTER).exists():
+    if recent.filter(kind=EventKind.RECOVERY, code=MoveAfterReached.code).exists():
         return
-    text = "its machine has been offline for longer than its move_after"
     try:
         unpinned = _unpin_nodes(load_version_ensemble(deployment.version_id), nodes)
         work = gate.AdmissionRequest.from_deployment(deployment, unpinned)
@@ -194,8 +196,8 @@ def move_overdue_jobs(deployment_id: str, nodes: Collection[str], now: datetime)
         with transaction.atomic():
             deployment = lock_existing_deployment(deployment)
             jobs = require_leaving_jobs(deployment, nodes)
-            record_timeline_event(deployment, EventKind.RECOVERY, text, code=MOVE_AFTER)
+            record_timeline_event(deployment, EventKind.RECOVERY, MoveAfterReached())
             leave_machines(deployment, [job.ensemble_node for job in jobs], None, deployment.owner, now=now)
     except Refusal as refusal:
-        text = f"{text}, but it cannot move: {refusal.detail}"[:1000]
-        record_timeline_event(deployment, EventKind.RECOVERY, text, code=MOVE_AFTER, refusal=refusal.code)
+        event = MoveAfterReached(refusal.detail[:FIELD_MAX], refusal.code)
+        record_timeline_event(deployment, EventKind.RECOVERY, event)

@@ -113,7 +113,7 @@ def plan_move(
     places = locate_volume_homes(deployment.owner, ensemble, deployment.name, deployment.pk)
     for name in (name for name in origins if places[name].starting_on):
         # A standby that has not begun has nothing to bring along, and the data is still elsewhere.
-        if behind := next(places[name].describe_left_behind(origins[name]), ""):
+        if behind := next(places[name].iter_left_behind(origins[name]), None):
             text = f"{name} is about to start on {origins[name].name}: {behind}"
             raise Refusal("volumes_left_behind", text, status=409, hint="move it once it runs there")
     homes = {name: places[name].home for name in nodes or ensemble.nodes if name not in running}

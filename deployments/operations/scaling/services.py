@@ -10,6 +10,7 @@ from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText, Statement
 from deployments.access.open.cordons import read_cordons, write_cordons
 from deployments.access.open.routes import build_service_filter
 from deployments.access.open.traffic import INTERVAL_S, find_busy_instances, read_requests_in_flight
@@ -25,13 +26,20 @@ from deployments.lifecycle.version.selectors import (
 from deployments.models import Allocation, Deployment
 from deployments.operations.scaling.rules import ScaleState, compute_next_scale
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.sleep import InstanceActivity
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import AutoscaleSpec
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts, group_by_service, sort_replicas
+from deployments.statements.demand import (
+    CpuLoadHigh,
+    ReplicaCordoned,
+    ReplicasChanged,
+    ReplicasRefused,
+    ReplicasUnneeded,
+    RequestLoadHigh,
+)
 from deployments.submission import gate
-from node.pages.rules.formats import format_time_span
 
 
 def cordon_surplus(deployment: Deployment, service: str, needed: int, now: datetime) -> int:
@@ -51,8 +59,7 @@ def cordon_surplus(deployment: Deployment, service: str, needed: int, now: datet
     cordons = {name: earlier.get(name, now.timestamp()) for name in names.values()}
     write_cordons(deployment, service, cordons)
     for name in sorted(busy - earlier.keys()):
-        text = f"{name} gets no new requests, and ends when it has answered its open ones"
-        record_timeline_event(deployment, EventKind.SCALE, text, service=service)
+        record_timeline_event(deployment, EventKind.SCALE, ReplicaCordoned(name), service=service)
         broadcast_deployment_change(deployment)
     staying = needed
     for name, since in cordons.items():
@@ -89,9 +96,9 @@ def autoscale_deployment(
             write_cordons(deployment, service, {})
         while after.copies != replicas:
             reason = (
-                deployment.reason
+                PlainText(deployment.reason[:FIELD_MAX])
                 if placed.get(service, replicas) < replicas
-                else _describe_scale_reason(spec, load or 0, after.copies > replicas)
+                else _build_scale_reason(spec, load or 0, after.copies > replicas)
             )
             try:
                 _set_replica_count(deployment, service, replicas, after.copies, reason, now)
@@ -122,16 +129,16 @@ def _measure_cpu_load(
     )
 
 
-def _describe_scale_reason(spec: AutoscaleSpec, load: float, grows: bool) -> str:
+def _build_scale_reason(spec: AutoscaleSpec, load: float, grows: bool) -> Statement:
     if not grows:
-        return f"no more were needed for {format_time_span(spec.shrink_after_s)}"
+        return ReplicasUnneeded(spec.shrink_after_s)
     if spec.cpu:
-        return f"the load is {load:.0f} % of one replica's cores, and each should use {spec.cpu} %"
-    return f"{load:g} requests are in flight, and each replica should have {spec.requests}"
+        return CpuLoadHigh(load, spec.cpu)
+    return RequestLoadHigh(load, spec.requests)
 
 
 def _set_replica_count(
-    snapshot: Deployment, service: str, before: int, after: int, reason: str, now: datetime
+    snapshot: Deployment, service: str, before: int, after: int, reason: Statement, now: datetime
 ) -> None:
     """Wish another number of copies. Raise Refusal if their owner may not have more."""
     counts = {**(snapshot.copies or {}), service: after}
@@ -153,8 +160,8 @@ def _set_replica_count(
         # A reason that comes from now on says that these copies have no place.
         deployment.reason, deployment.reasons = "", []
         deployment.save(update_fields=["reason", "reasons"])
-        text = f"{service} {'grows' if after > before else 'shrinks'} from {before} to {after}: {reason}"
-        record_timeline_event(deployment, EventKind.SCALE, text[:1000], service=service, copies=after)
+        event = ReplicasChanged(service, before, after, reason)
+        record_timeline_event(deployment, EventKind.SCALE, event, service=service, copies=after)
         broadcast_deployment_change(deployment)
         advance_without_bids(deployment)
     snapshot.copies = counts
@@ -164,6 +171,6 @@ def _record_refusal(deployment: Deployment, service: str, refusal: Refusal) -> N
     """Say once why a service stays as it is. It asks again for as long as its load lasts."""
     last = deployment.events.filter(kind=EventKind.SCALE, data__service=service).last()
     if last is None or last.data.get("refused") != refusal.code:
-        text = f"{service} cannot have all replicas that its load asks for: {refusal.detail}"
-        record_timeline_event(deployment, EventKind.SCALE, text[:1000], service=service, refused=refusal.code)
+        event = ReplicasRefused(service, refusal.detail[:FIELD_MAX])
+        record_timeline_event(deployment, EventKind.SCALE, event, service=service, refused=refusal.code)
         broadcast_deployment_change(deployment)

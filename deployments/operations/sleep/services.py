@@ -33,6 +33,7 @@ from deployments.services.timeline import (
     build_deployment_path,
     record_timeline_event,
 )
+from deployments.statements.demand import SleepAnnounced
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_cause_resolved, notify_person
 from node.pages.rules.formats import format_time_span
@@ -132,14 +133,14 @@ def _find_warning_time(deployment: Deployment) -> datetime | None:
 
 
 def _warn_of_sleep(deployment: Deployment, after_s: float) -> None:
-    soon = f"sleeps in {format_time_span(after_s * sleep.NOTICE_FRACTION)}, unless somebody uses it"
-    record_timeline_event(deployment, EventKind.NOTICE, f"it {soon}", sleeps_soon=True)
+    event = SleepAnnounced(deployment.name, after_s * sleep.NOTICE_FRACTION)
+    record_timeline_event(deployment, EventKind.NOTICE, event, sleeps_soon=True)
     broadcast_deployment_change(deployment)
     notify_person(
         deployment.owner,
         Kind.NEARLY_USED,
         key=f"sleep:{deployment.pk}",
-        title=f"{deployment.name} {soon}",
+        title=str(event),
         text="Its files stay, and what is only in its memory is lost. The next use wakes it. "
         f"From now on it sleeps after {format_time_span(after_s)} without use, and you get no further notice.",
         path=build_deployment_path(deployment.pk),

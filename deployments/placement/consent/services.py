@@ -7,12 +7,13 @@ from django.db import transaction
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 from deployments.models import AcceptedSite, Deployment, OwnMachinesRule
-from deployments.placement.consent.rules import OWN_ONLY_MESSAGE, Machines
+from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import list_accepted_sites
 from deployments.rules.events import EventKind
 from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.submission import AllowedMachinesChanged
 from node.models import Peer
 from node.peers.selectors.machines import find_site
 from node.wake import enqueue_on_commit
@@ -51,11 +52,5 @@ def set_own_machines_only(subject: Identity | Team, *, only: bool) -> None:
 def set_deployment_machines(deployment: Deployment, machines: Machines, actor: Identity) -> None:
     """Store another choice for one deployment. It counts from the next placement on."""
     Deployment.objects.filter(pk=deployment.pk).update(machines=machines)
-    descriptions = {
-        Machines.OWN: OWN_ONLY_MESSAGE,
-        Machines.ACCEPTED: f"it may also use the sites that {deployment.owner} has accepted",
-        Machines.ANY: "it may use the machines of any site",
-    }
-    record_timeline_event(
-        deployment, EventKind.NOTICE, f"from now on {descriptions[machines]}, says {actor}", actor=actor.did
-    )
+    event = AllowedMachinesChanged(machines, str(deployment.owner), str(actor))
+    record_timeline_event(deployment, EventKind.NOTICE, event, actor=actor.did)

@@ -18,11 +18,13 @@ from deployments.models.deployment import EXPECTED_TO_RUN
 from deployments.remote.goodbye.messages import GoodbyeResponse, RunningWork
 from deployments.remote.rules.offline import OFFLINE_SINCE, resolve_offline_limit_s
 from deployments.remote.services.leases import load_part_lease
+from deployments.remote.services.parts import list_site_machines
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import allocations_visible_to
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.availability import LendingSiteShutDown
 from node.hosts.rules.lease import get_own_leader_term
 from node.peers.models import Peer
 from node.peers.services.peers import record_peer_shutdown
@@ -91,5 +93,6 @@ def record_goodbye(did: str, now: datetime) -> None:
         with transaction.atomic():
             for deployment in Deployment.objects.select_for_update(no_key=True).filter(pk=key):
                 parts.filter(deployment=deployment).update(left_at=now)
-                record_timeline_event(deployment, EventKind.RECOVERY, f"{peer} has shut down", site=did)
+                event = LendingSiteShutDown(str(peer), list_site_machines(deployment, did))
+                record_timeline_event(deployment, EventKind.RECOVERY, event, site=did)
                 enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from typing import Final, TypedDict
 
 from deployments.rules.events import TEXT_MAX
+from deployments.rules.node_notices import NoticeDocument, parse_notice_documents
+from deployments.rules.progress import ProgressKind
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
 
 MAX_LENGTHS: Final = {
@@ -33,6 +35,7 @@ class ObservedState:
     reason: str = ""
     detail: str = ""
     progress: str = ""
+    progress_kind: str | None = None
     health: str = ""
     health_detail: str = ""
     execution_id: str = ""
@@ -40,6 +43,7 @@ class ObservedState:
     exposed: str = ""
     warnings: str = ""
     timeline_lines: str = ""
+    timeline_statements: list[NoticeDocument] | None = None
     image: str = ""
     leave_reason: str = ""
     attempt: int = 0
@@ -64,7 +68,12 @@ class ObservedState:
 
 COLUMNS: Final = tuple(field.name for field in fields(ObservedState))
 # The released names under which other sites send and expect these attributes.
-WIRE_NAMES: Final = {"warnings": "notes", "timeline_lines": "notices", "leave_reason": "must_leave"}
+WIRE_NAMES: Final = {
+    "warnings": "notes",
+    "timeline_lines": "notices",
+    "timeline_statements": "notice_statements",
+    "leave_reason": "must_leave",
+}
 TIMES: Final = tuple(name for name in COLUMNS if name.endswith("_at"))
 
 
@@ -78,6 +87,7 @@ class InstanceDocument(TypedDict, total=False):
     reason: str
     detail: str
     progress: str
+    progress_kind: str | None
     health: str
     health_detail: str
     execution_id: str
@@ -85,6 +95,7 @@ class InstanceDocument(TypedDict, total=False):
     exposed: str
     notes: str
     notices: str
+    notice_statements: list[NoticeDocument]
     image: str
     must_leave: str
     attempt: int
@@ -139,6 +150,7 @@ class RemoteInstanceReport:
             reason=read_text("reason"),
             detail=read_text("detail"),
             progress=read_text("progress"),
+            progress_kind=next((kind for kind in ProgressKind if kind == body.get("progress_kind")), None),
             health=read_text("health"),
             health_detail=read_text("health_detail"),
             execution_id=read_text("execution_id"),
@@ -146,6 +158,7 @@ class RemoteInstanceReport:
             exposed=read_text("exposed"),
             warnings=read_text("notes"),
             timeline_lines=read_text("notices"),
+            timeline_statements=parse_notice_documents(body.get("notice_statements")),
             image=read_text("image"),
             leave_reason=read_text("must_leave"),
             attempt=min(_parse_count(body.get("attempt")), ATTEMPTS_MAX),
@@ -195,6 +208,8 @@ class RemoteInstanceReport:
                 "in_way": list(self.blocked_by),
                 "gap": self.blocked_reason,
             }
+        if self.observed.timeline_statements is None:
+            del body["notice_statements"]
         if self.paused:
             body["paused"] = True
         if self.interruption:

@@ -13,7 +13,6 @@ from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.rules.results import describe_older_provider
 from deployments.lifecycle.allocation.services.kept_containers import KEEPS_CONTAINER
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
@@ -27,12 +26,12 @@ from deployments.remote.rules.parts import derive_requested_part_state, starts_n
 from deployments.remote.services.routing import resolve_reported_host
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.rules.free_disk import FIXED_DISK_HINT, describe_fixed_disk
-from deployments.rules.states import RESTORED_BY_NODE, Desired, PartState, awaits_resume
+from deployments.rules.states import RESTORED_BY_NODE, Desired, PartState, Resume, awaits_resume
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE
 from deployments.spec.ensemble.parts import build_address_variables
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
+from deployments.statements.availability import SiteDiscardsContainers, SiteDiscardsResults, SiteLimitsDisk
 from node.models import Node, Peer
 from node.peers.selectors.names import get_site_name
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
@@ -186,6 +185,12 @@ def choose_instance_desired(row: Allocation) -> Desired:
     return choose_desired_to_send(Desired(row.desired), row.status)
 
 
+def list_site_machines(deployment: Deployment, site: str) -> tuple[str, ...]:
+    """Return the names of the machines of another site on which a deployment has or had instances."""
+    names = deployment.instances.filter(node__site=site).values_list("node__name", flat=True)
+    return tuple(names.order_by("node__name").distinct())
+
+
 def warn_of_unkept_containers(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     """Say on the timeline if a site of an earlier release runs containers that should keep their files."""
     names: dict[str, list[str]] = {}
@@ -196,10 +201,8 @@ def warn_of_unkept_containers(deployment: Deployment, rows: QuerySet[Allocation]
             names.setdefault(site, []).append(name)
     for peer in Peer.objects.filter(did__in=list(names)):
         if not peer.has_min_release(KEEPING_SINCE):
-            lost = f"a restart of {', '.join(names[peer.did])} loses all files that are not in a named volume"
-            record_timeline_event(
-                deployment, EventKind.NOTICE, f"{peer} runs a release before {KEEPING_SINCE}: {lost}"
-            )
+            event = SiteDiscardsContainers(str(peer), KEEPING_SINCE, tuple(names[peer.did]))
+            record_timeline_event(deployment, EventKind.NOTICE, event)
 
 
 def warn_of_fixed_disks(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
@@ -208,10 +211,7 @@ def warn_of_fixed_disks(deployment: Deployment, rows: QuerySet[Allocation]) -> N
     for site, size in dict(jobs.values_list("node__site", "spec__resources__disk__size")).items():
         peer = Peer.objects.filter(did=site).first()
         if peer is not None and not peer.has_min_release(FREE_DISK_SINCE):
-            text = f"{describe_fixed_disk(str(peer), size)}; {FIXED_DISK_HINT}"
-            record_timeline_event(
-                deployment, EventKind.NOTICE, text, code="fixed_disk", site=site, size_bytes=size
-            )
+            record_timeline_event(deployment, EventKind.NOTICE, SiteLimitsDisk(str(peer), size))
 
 
 def warn_of_lost_results(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
@@ -221,10 +221,8 @@ def warn_of_lost_results(deployment: Deployment, rows: QuerySet[Allocation]) -> 
     )
     for name, version_id, site, resume in jobs.values_list("name", "version", "node__site", "resume"):
         if load_version_allocations(version_id)[name].resumes_from_results:
-            text = describe_older_provider(get_site_name(site), resume)
-            record_timeline_event(
-                deployment, EventKind.NOTICE, text, code="older_provider", site=site, resume=resume
-            )
+            event = SiteDiscardsResults(get_site_name(site), Resume(resume) if resume else None)
+            record_timeline_event(deployment, EventKind.NOTICE, event)
 
 
 def build_address_environment(deployment: Deployment) -> dict[str, str]:

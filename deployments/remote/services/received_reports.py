@@ -14,6 +14,7 @@ from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils import timezone
 
+from capabilities.rules.statements import PlainText, Statement
 from deployments.access.subnet.orchestrator import accept_site_subnet_reports
 from deployments.billing.cost.services.mirror import infer_legacy_spans, record_reported_spans
 from deployments.lifecycle.allocation.rules.recovery import may_run_again
@@ -33,7 +34,12 @@ from deployments.remote.rules.report_interpretation import (
 )
 from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
 from deployments.remote.services.leases import load_part_lease
-from deployments.remote.services.parts import choose_instance_desired, list_part_instances, wake_part_sender
+from deployments.remote.services.parts import (
+    choose_instance_desired,
+    list_part_instances,
+    list_site_machines,
+    wake_part_sender,
+)
 from deployments.remote.services.routing import resolve_reported_host
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
@@ -41,9 +47,8 @@ from deployments.rules.failures import (
     CRASHES,
     UNCONFIRMED_CAUSES,
     Cause,
-    describe_allocation_failure,
-    format_failure_streak,
 )
+from deployments.rules.node_notices import has_node_notice, load_node_notices
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -60,6 +65,17 @@ from deployments.services.timeline import (
 )
 from deployments.spec.ensemble.graph import map_cross_node_dependencies
 from deployments.spec.formats.answers import GivenPort
+from deployments.statements.attempts import (
+    AttemptFailed,
+    ServiceFinished,
+    ServiceOnStandby,
+    ServicePending,
+    ServiceStarted,
+    ServiceStopped,
+)
+from deployments.statements.availability import LendingSiteReturned
+from deployments.statements.failures import build_end_cause
+from deployments.statements.service_notices import ServiceNotice
 from deployments.storage.volume.remote.services import record_remote_mounts
 from node.models import Node, Peer
 from node.peers.selectors.names import get_site_name
@@ -69,7 +85,6 @@ from node.wake import NETWORK_QUEUE, enqueue_on_commit
 Status = Allocation.Status
 # The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
 KEEP_LOG_TASK = "workers.tasks.streams.keep_log"
-NOTICES_MAX = 100
 LEAVING = timedelta(seconds=5)
 
 
@@ -87,9 +102,8 @@ def record_part_contact(part: Part, now: datetime) -> None:
     if part.lost_at is not None or has_returned:
         part.left_at = None
         mark_unreconciled(part.deployment)
-        record_timeline_event(
-            part.deployment, EventKind.RECOVERY, f"{get_site_name(part.site)} reports again", site=part.site
-        )
+        event = LendingSiteReturned(get_site_name(part.site), list_site_machines(part.deployment, part.site))
+        record_timeline_event(part.deployment, EventKind.RECOVERY, event, site=part.site)
         broadcast_deployment_change(part.deployment)
     waits = part.behind or part.state == PartState.REVERTING
     if waits and (part.tries or part.lost_at):
@@ -286,15 +300,7 @@ def _store_observed_state(deployment: Deployment, row: Allocation, observed: Obs
     if all(getattr(row, name) == value for name, value in values.items()):
         return False
     before = row.status, row.attempt
-    recorded = row.timeline_lines.splitlines()
-    for line in (
-        line for line in observed.timeline_lines.splitlines()[-NOTICES_MAX:] if line not in recorded
-    ):
-        record_timeline_event(deployment, EventKind.NOTICE, f"{row}: {line}", allocation=row)
-    if observed.leave_reason and not row.leave_reason:
-        record_timeline_event(
-            deployment, EventKind.NOTICE, f"{row}: {observed.leave_reason}", allocation=row, news=News.EVICTED
-        )
+    _record_new_notices(deployment, row, observed)
     ending = {"desired_attempt": 0, "end_reported_at": timezone.now()} if observed.ended else {}
     Allocation.objects.filter(pk=row.pk).update(**values, **ending)
     for name, value in values.items():
@@ -312,13 +318,25 @@ def _store_observed_state(deployment: Deployment, row: Allocation, observed: Obs
         record_timeline_event(
             deployment,
             EventKind.ALLOCATION,
-            _describe_status(row),
+            _build_status_event(row),
             allocation=row,
             actor="",
             news=news,
             **data,
         )
     return True
+
+
+def _record_new_notices(deployment: Deployment, row: Allocation, observed: ObservedState) -> None:
+    recorded = load_node_notices(row.timeline_lines, row.timeline_statements)
+    for notice in load_node_notices(observed.timeline_lines, observed.timeline_statements):
+        if not has_node_notice(recorded, notice):
+            record_timeline_event(
+                deployment, EventKind.NOTICE, ServiceNotice(row.name, notice), allocation=row
+            )
+    if observed.leave_reason and not row.leave_reason:
+        event = ServiceNotice(row.name, PlainText(observed.leave_reason))
+        record_timeline_event(deployment, EventKind.NOTICE, event, allocation=row, news=News.EVICTED)
 
 
 def _store_ports(row: Allocation, report: RemoteInstanceReport, now: datetime) -> bool:
@@ -350,12 +368,18 @@ def build_instance_ports(row: Allocation, public: Iterable[int]) -> list[GivenPo
     return assign_ports(load_version_ensemble(row.version_id).nodes[row.ensemble_node], row.name, public)
 
 
-def _describe_status(row: Allocation) -> str:
-    where = f" on {row.node.name}"
-    if row.status == Status.RUNNING:
-        return f"{row} started{where}{format_failure_streak(row.early_ends)}"
-    if row.status == Status.FAILED:
-        return describe_allocation_failure(f"{row}{where}", row.reason, row.detail)
-    if row.status == Status.PENDING:
-        return f"{row}{where}: {row.progress or 'waits'}"
-    return f"{row} {row.status}{where}"
+def _build_status_event(row: Allocation) -> Statement:
+    service, machine = row.name, row.node.name
+    match row.status:
+        case Status.PENDING:
+            return ServicePending(service, machine, row.progress)
+        case Status.RUNNING:
+            return ServiceStarted(service, machine, is_remote=True, failures=row.early_ends)
+        case Status.STANDBY:
+            return ServiceOnStandby(service, machine)
+        case Status.COMPLETED:
+            return ServiceFinished(service, machine, is_remote=True)
+        case Status.FAILED:
+            end = build_end_cause(row.reason, row.detail, row.exit_code)
+            return AttemptFailed(service, machine, end, is_remote=True)
+    return ServiceStopped(service, machine, is_remote=True)

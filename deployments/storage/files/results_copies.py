@@ -23,8 +23,9 @@ from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import EXPECTED_TO_RUN, STOPPING, Allocation, Deployment, ResultsCopy
 from deployments.remote.lending.pauses import list_pauses_for_owner
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.volume.disk_limits import DiskLimit
 from node.machine.rules.quantities import format_byte_size
 from node.models import Peer
@@ -35,7 +36,7 @@ SNAPSHOTS_SINCE: Final = "0.6.0"
 COPIES_KEPT: Final = 2
 NO_SPACE: Final = "no_space_for_copy"
 # The code of the timeline event about results that cannot be copied.
-COPY_FAILED: Final = "results_copy_failed"
+
 RECHECK_S: Final = 1.0
 
 
@@ -150,18 +151,12 @@ def record_results_copy(
 
 def report_copy_failure(allocation: Allocation, reason: str) -> None:
     """Tell the owner why the results cannot be copied, unless that was said since the last copy."""
-    reports = allocation.events.filter(kind=EventKind.NOTICE, data__code=COPY_FAILED)
+    reports = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsCopyFailed.code)
     if newest := allocation.results_copies.first():
         reports = reports.filter(at__gt=newest.taken_at)
     if not reports.exists():
-        record_timeline_event(
-            allocation.deployment,
-            EventKind.NOTICE,
-            f"{allocation} runs on, but this site cannot keep a current copy of its results: {reason}",
-            allocation=allocation,
-            code=COPY_FAILED,
-            reason=reason,
-        )
+        event = ResultsCopyFailed(allocation.name, reason[:FIELD_MAX])
+        record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
 
 
 def prune_results_copies(now: datetime) -> int:

@@ -49,8 +49,8 @@ from deployments.spec.formats.entries import FOLDER, LINK, decode_file_name
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import Repository
 from deployments.spec.formats.results import AttemptResults
+from deployments.statements.results import ResultsStored
 from deployments.storage.volume.selectors import load_disk_quota
-from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
 from node.selectors import host_node, local_node
 
@@ -148,9 +148,9 @@ def get_snapshot_source() -> SnapshotSource:
 def record_results(allocation: Allocation, left: AttemptResults) -> None:
     """Say on the timeline which results an allocation has left."""
     left = replace(left, attempt=allocation.attempt, paths=allocation.parsed_spec.results)
-    text = "; ".join([f"{allocation} left results of {format_byte_size(left.size)}", *left.left_out])
+    event = ResultsStored(allocation.name, left.size, tuple(left.left_out))
     record_timeline_event(
-        allocation.deployment, EventKind.RESULTS, text, allocation=allocation, **asdict(left)
+        allocation.deployment, EventKind.RESULTS, event, allocation=allocation, **asdict(left)
     )
 
 

@@ -20,6 +20,7 @@ from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.ensemble.workload.build import BUILD
+from deployments.statements.service_notices import ImageReplaced
 from deployments.storage.image.rules import ALWAYS, PinnedImage, list_digest_references
 from deployments.storage.image.selectors import list_container_image_executors, list_instance_images
 from node.models import Node
@@ -61,10 +62,7 @@ def record_instance_image(instance: Allocation, wanted: PinnedImage, image: Pinn
         and wanted.image_id != image.image_id
         and set(wanted.sources).isdisjoint(image.sources)
     ):
-        name = instance.workload.image
-        record_node_notice(
-            instance, f"the image that its version ran is gone, so it has what {name} names now"
-        )
+        record_node_notice(instance, ImageReplaced(instance.workload.image))
 
 
 def backfill_instance_images(

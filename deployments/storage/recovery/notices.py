@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from datetime import datetime
-from typing import Final
 
 from capabilities.rules.product import DMS
+from capabilities.rules.statements import Statement
 from deployments.models import Deployment, VolumeBackup
 from deployments.rules.events import EventKind
 from deployments.rules.host_paths import is_engine_socket
-from deployments.services.timeline import build_deployment_path, record_timeline_event
+from deployments.services.timeline import build_deployment_path, is_on_timeline, record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.problems import Problem, join_field_path
+from deployments.statements.backups import RecoveryBlocked, VolumesOnOtherSite
 from deployments.storage.backup.selectors import find_excluding_service
 from deployments.storage.recovery.selectors import explain_blocked_recovery, find_newest_backup, is_node_gone
 from deployments.storage.volume.homes import VolumeHomes, locate_volume_homes
@@ -20,8 +21,6 @@ from deployments.storage.volume.remote.selectors import resolve_volume_name
 from node.backup.selectors import find_backup_repository
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_person
-
-OTHER_SITE: Final = "a backup takes the place of a volume only if that is on a machine of this site"
 
 
 def _load_restorable_homes(
@@ -57,7 +56,7 @@ def _iter_backup_warnings(homes: VolumeHomes) -> Iterator[tuple[str, str]]:
         text = f"the volumes of {homes.spec.name} have no backup schedule, so their newest backup may be very old"
         yield text, f"an administrator sets one: {DMS} site backups set --schedule CRON"
     if home and home.site:
-        yield f"{waits}: {OTHER_SITE}", f"{DMS} deployments move takes it to one"
+        yield f"{waits}: {VolumesOnOtherSite()}", f"{DMS} deployments move takes it to one"
     for volume in homes.list_copies_on(home.peer_id) if home and not home.site else ():
         save = f"{DMS} volumes backup {volume.name} makes one"
         if find_excluding_service(volume):
@@ -83,18 +82,21 @@ def notify_blocked_recovery(
     for homes in _load_restorable_homes(deployment, ensemble, nodes):
         if (home := homes.home) is None:
             continue
-        node, since, reason = homes.spec.name, home.lost_at or home.left_at, ""
+        node, since = homes.spec.name, home.lost_at or home.left_at
+        reason: Statement | None = None
         if home.site:
             lost = deployment.parts.filter(site=home.site).values_list("lost_at", flat=True)
-            since, reason = since or lost.first(), OTHER_SITE
+            since, reason = since or lost.first(), VolumesOnOtherSite()
         elif is_node_gone(home, now):
             reason = explain_blocked_recovery(
                 deployment.pk, node, home, homes.list_copies_on(home.peer_id), now
             )
-        text = f"{node} waits for {home.name}, which has its volumes: {reason}"[:1000]
-        if not (reason and since) or deployment.events.filter(text=text, at__gte=since).exists():
+        if reason is None or since is None:
             continue
-        record_timeline_event(deployment, EventKind.RECOVERY, text)
+        event = RecoveryBlocked(node, home.name, reason)
+        if is_on_timeline(deployment, event, since=since):
+            continue
+        record_timeline_event(deployment, EventKind.RECOVERY, event)
         # The cause may quote the repository, and a notice leaves the site.
         notify_person(
             deployment.owner,

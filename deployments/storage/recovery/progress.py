@@ -10,8 +10,8 @@ from deployments.models import Deployment, Transfer
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.storage.recovery.rules import Recovery, RecoveryStage, RecoveryTarget
 from deployments.storage.recovery.selectors import (
-    describe_restore_failure,
     explain_blocked_recovery,
+    explain_restore_failure,
     find_newest_backup,
     is_node_gone,
     list_recovery_restores,
@@ -51,8 +51,8 @@ def _find_recovery(
     # An update stays on its machine, although other work may have mounted a volume of that name elsewhere since.
     if not restores and ((has_copy and target.familiar) if gone else (has_copy or target.familiar)):
         return None
-    broken = next((describe_restore_failure(restore) for restore in restores if _is_broken(restore)), "")
-    error = (broken or explain_blocked_recovery(deployment.pk, node, origin, volumes, now)) if gone else ""
+    broken = next((explain_restore_failure(restore) for restore in restores if _is_broken(restore)), None)
+    error = (broken or explain_blocked_recovery(deployment.pk, node, origin, volumes, now)) if gone else None
     return Recovery(
         node=node,
         origin=origin.name,
@@ -63,7 +63,7 @@ def _find_recovery(
         else _derive_stage(volumes, restores)
         if gone
         else RecoveryStage.NEEDLESS,
-        fault=error,
+        fault=str(error or ""),
     )
 
 

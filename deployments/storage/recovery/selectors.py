@@ -9,15 +9,23 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Transfer
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, TransferState
+from deployments.statements.backups import (
+    SiteWithoutBackups,
+    VolumeRestoredForOther,
+    VolumeRestoreFailed,
+    VolumesUsedByDeployment,
+    VolumesUsedByService,
+    VolumeWithoutBackup,
+)
 from deployments.storage.backup.dumps import is_outdated_fallback
 from deployments.storage.backup.selectors import find_excluding_service
 from deployments.storage.recovery.rules import (
     compute_recovery_retry_at,
-    format_recovery_time,
     is_node_lease_expired,
 )
 from deployments.storage.transfer.incoming import require_space_for_copy
@@ -61,8 +69,8 @@ def list_mounting_instances(rows: QuerySet[Allocation], volumes: Sequence[Volume
 
 def explain_blocked_recovery(
     deployment_key: str, node: str, origin: Node, volumes: Sequence[Volume], now: datetime
-) -> str:
-    """Return why an ensemble node cannot leave the lost machine with its volumes now; empty if it can."""
+) -> Statement | None:
+    """Return why an ensemble node cannot leave the lost machine with its volumes now; None if it can."""
     return (
         _explain_in_use(deployment_key, node, volumes)
         or _explain_missing_backup(volumes)
@@ -70,7 +78,7 @@ def explain_blocked_recovery(
     )
 
 
-def _explain_in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> str:
+def _explain_in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> Statement | None:
     """Return what else needs the volumes. Their data would go on in two places."""
     unended = Allocation.objects.filter(~Q(status__in=ALLOCATION_TERMINAL) | Q(reason=Cause.UNCONFIRMED))
     for row in list_mounting_instances(unended, volumes):
@@ -78,45 +86,40 @@ def _explain_in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -
             row.status not in ALLOCATION_TERMINAL
             or not load_version_allocations(row.version_id)[row.name].fenced
         ):
-            # Those with whom this deployment is shared read the text, and may not see the owner's others.
-            who = (
-                str(row) if row.deployment_id == deployment_key else f"the deployment {row.deployment_id[:8]}"
-            )
-            return f"{who} may still use them there"
+            if row.deployment_id == deployment_key:
+                return VolumesUsedByService(row.name)
+            # Those with whom this deployment is shared read the event, and may not see the owner's others.
+            return VolumesUsedByDeployment(row.deployment_id[:8])
     others = Transfer.objects.filter(source__in=volumes).exclude(deployment_key="")
     if other := others.exclude(deployment_key=deployment_key, ensemble_node=node).first():
-        return f"the volume {other.name} is being restored for other work"
-    return ""
+        return VolumeRestoredForOther(other.name)
+    return None
 
 
-def _explain_missing_backup(volumes: Sequence[Volume]) -> str:
+def _explain_missing_backup(volumes: Sequence[Volume]) -> Statement | None:
     for volume in volumes:
         if find_newest_backup(volume) is None and not find_excluding_service(volume):
-            return (
-                f"the volume {volume.name} has no backup"
-                if find_backup_repository()
-                else "this site has no backups set up"
-            )
-    return ""
+            return VolumeWithoutBackup(volume.name) if find_backup_repository() else SiteWithoutBackups()
+    return None
 
 
-def _explain_recent_failure(origin: Node, volumes: Sequence[Volume], now: datetime) -> str:
+def _explain_recent_failure(origin: Node, volumes: Sequence[Volume], now: datetime) -> Statement | None:
     since = origin.lost_at or origin.left_at or now
     rows = Transfer.objects.filter(source__in=volumes, state=TransferState.FAILED, changed_at__gt=since)
     failures = list(rows.exclude(ensemble_node="").order_by("-changed_at"))
     if failures and now < (again := compute_recovery_retry_at(failures[0].changed_at, len(failures))):
-        return f"{describe_restore_failure(failures[0])}; the next try is at {format_recovery_time(again)}"
-    return ""
+        return explain_restore_failure(failures[0], retry_at=again)
+    return None
 
 
-def describe_restore_failure(transfer: Transfer) -> str:
+def explain_restore_failure(transfer: Transfer, retry_at: datetime | None = None) -> VolumeRestoreFailed:
     """Return why a restore has not brought its volume back."""
-    reason = (
-        "its copy was deleted"
-        if transfer.state == TransferState.DONE
-        else transfer.reason or "it was cancelled"
+    return VolumeRestoreFailed(
+        transfer.name,
+        transfer.reason_statement,
+        is_deleted=transfer.state == TransferState.DONE,
+        retry_at=retry_at,
     )
-    return f"the restore of the volume {transfer.name} has failed: {reason}"
 
 
 def list_unfit_restore_nodes(deployment_key: str, node: str, volumes: Sequence[Volume]) -> dict[str, Reason]:

@@ -10,21 +10,22 @@ from datetime import datetime
 
 from django.db import transaction
 from django.db.models import QuerySet
+from django.utils.text import capfirst
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.statements import PlainText
+from capabilities.rules.statements import PlainText, Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.models import Allocation, Deployment, Transfer
 from deployments.rules.events import TEXT_MAX, EventKind
 from deployments.rules.states import TERMINAL, Desired, TransferState
 from deployments.services.timeline import build_deployment_path, record_timeline_event
+from deployments.statements.backups import VolumeRecreated, VolumeRestored, VolumeRestoring
 from deployments.statements.transfers import RestoreCancelled, RestoreNoLongerNeeded
 from deployments.storage.backup.services import set_backup_exclusion, start_volume_restore
 from deployments.storage.recovery.rules import (
     Recovery,
     RecoveryStage,
     build_lost_volume_name,
-    describe_backup_age,
 )
 from deployments.storage.recovery.selectors import (
     find_newest_backup,
@@ -65,8 +66,8 @@ def start_recovery_restores(deployment: Deployment, recovery: Recovery, now: dat
             announce_transfer(refused)
             return
         Transfer.objects.filter(pk=restore.pk).update(source=volume, **claim)
-        text = f"restoring the volume {volume.name} on {target.name} from {describe_backup_age(backup.created_at, now)}"
-        record_timeline_event(deployment, EventKind.RECOVERY, text)
+        event = VolumeRestoring(volume.name, target.name, backup.created_at, started_at=now)
+        record_timeline_event(deployment, EventKind.RECOVERY, event)
 
 
 def adopt_restored_volumes(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
@@ -74,7 +75,7 @@ def adopt_restored_volumes(deployment: Deployment, recovery: Recovery, now: date
     volumes, restores = _load_volumes(recovery), _retain_own_restores(deployment, recovery)
     taken = set(Volume.objects.filter(owner=deployment.owner).values_list("name", flat=True))
     _retire_stopped(volumes)
-    sentences = []
+    events: list[Statement] = []
     for volume in volumes:
         name, saved_at = build_lost_volume_name(volume.name, now, taken), None
         taken.add(name)
@@ -84,29 +85,31 @@ def adopt_restored_volumes(deployment: Deployment, recovery: Recovery, now: date
             reassign_backups(volume, restore.copy)
             backups = Snapshot.objects.filter(restic_id__startswith=restore.snapshot)
             saved_at = backups.values_list("created_at", flat=True).first()
-            begins = f"is back on {recovery.target.name} from {describe_backup_age(saved_at, now)}"
-            if backups.exclude(incomplete="").exists():
-                begins += " and has no dump of the latest writes"
+            event: Statement = VolumeRestored(
+                volume=volume.name,
+                machine=recovery.target.name,
+                lost_machine=recovery.origin,
+                kept_as=name,
+                backup_at=saved_at,
+                restored_at=now,
+                lacks_dump=backups.exclude(incomplete="").exists(),
+            )
         else:
             set_backup_exclusion(volume, left_out=True)
-            begins = f"begins empty on {recovery.target.name}, because its service leaves it out of backups"
+            event = VolumeRecreated(volume.name, recovery.target.name, recovery.origin, kept_as=name)
         rename_volume_row(volume, name)
-        text = f"volume {volume.name} {begins}; the one on {recovery.origin} is kept as {name}"
         backup_at = saved_at and saved_at.isoformat()
-        record_timeline_event(
-            deployment, EventKind.RECOVERY, f"the {text}", kept_as=name, backup_at=backup_at
-        )
-        sentences.append(f"The {text}.")
+        record_timeline_event(deployment, EventKind.RECOVERY, event, kept_as=name, backup_at=backup_at)
+        events.append(event)
     list_recovery_restores(deployment.pk, recovery.node).update(deployment_key="")
+    sentences = " ".join(f"{capfirst(event.describe())}." for event in events)
     # Data is missing from now on, so the owner is told even if they are watching.
     notify_person(
         deployment.owner,
         Kind.MUST_MOVE,
         key=f"recovered:{deployment.pk}:{recovery.node}:{now.timestamp()}",
         title=f"{deployment.name} goes on from its backup",
-        text=f"{recovery.origin} is lost, with what was written after the backup. {' '.join(sentences)}"[
-            :TEXT_MAX
-        ],
+        text=f"{recovery.origin} is lost, with what was written after the backup. {sentences}"[:TEXT_MAX],
         path=build_deployment_path(deployment.pk),
     )
 

@@ -10,6 +10,7 @@ from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
+from deployments.statements.submission import SecretsGenerated
 from deployments.storage.secret.rules.generated import (
     find_signing_secret_name,
     generate_secret_value,
@@ -34,4 +35,4 @@ def generate_missing_secrets(deployment: Deployment, ensemble: Ensemble, now: da
             value = generate_secret_value(name, SystemRandom())
         store_secret(name, value.encode(), owner=owner, team=None, by=owner, generated=True)
     if missing:
-        record_timeline_event(deployment, EventKind.NOTICE, f"new secrets: {', '.join(sorted(missing))}")
+        record_timeline_event(deployment, EventKind.NOTICE, SecretsGenerated(tuple(sorted(missing))))

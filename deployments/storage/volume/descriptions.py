@@ -7,10 +7,17 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 
 from capabilities.models import Identity
-from capabilities.rules.product import DMS
+from capabilities.rules.statements import Statement
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.formats.answers import NamedVolume
+from deployments.statements.volumes import (
+    VolumeExists,
+    VolumeFilesGone,
+    VolumeNew,
+    VolumeNewOnPeer,
+    VolumeUnclaimed,
+)
 from deployments.storage.volume.homes import VolumeHomes, list_mounted_volume_names, locate_volume_homes
 from deployments.storage.volume.services import is_named_volume
 from node.models import Volume
@@ -22,22 +29,30 @@ SIMILAR = 0.75  # the ratio of difflib: allows one wrong letter in a name of six
 class VolumeDescription:
     """A volume of an ensemble, and whether the deployment finds its files.
 
-    `similar`: for a new one, an existing volume with a similar name. `note`: a sentence that says more than these.
+    `similar`: for a new one, an existing volume with a similar name. `special_case` says more than these.
     """
 
     name: str
     exists: bool
     similar: str = ""
-    note: str = ""
+    special_case: Statement | None = None
+
+    @property
+    def statement(self) -> Statement:
+        """The event that tells people about the volume."""
+        if self.special_case:
+            return self.special_case
+        return VolumeExists(self.name) if self.exists else VolumeNew(self.name, self.similar)
 
     @property
     def sentence(self) -> str:
-        """The sentence that people see about it."""
-        if self.note:
-            return self.note
-        if self.exists:
-            return f"volume {self.name} exists already"
-        return f"volume {self.name} is new" + (f"; {self.similar} exists already" if self.similar else "")
+        """The sentence of its statement."""
+        return self.statement.describe()
+
+    @property
+    def note(self) -> str:
+        """The sentence of its special case, if it has one."""
+        return self.sentence if self.special_case else ""
 
     def document(self) -> NamedVolume:
         """Return it as a JSON object."""
@@ -91,25 +106,19 @@ def _describe_existing(name: str, homes: VolumeHomes) -> VolumeDescription:
         (copy for copy in homes.list_copies_on(homes.peer or last.node.peer_id) if copy.name == name), None
     )
     if used is None:
-        text = f"volume {name} is new on the node that `peer` names; the one on {last.node.name} stays there"
-        return VolumeDescription(name, False, note=text)
+        return VolumeDescription(name, False, special_case=VolumeNewOnPeer(name, last.node.name))
     if used.missing_at:
-        return VolumeDescription(
-            name, False, note=f"the files of the volume {name} on {used.node.name} are gone"
-        )
-    where = f"volume {name} exists already on {used.node.name}"
+        return VolumeDescription(name, False, special_case=VolumeFilesGone(name, used.node.name))
     if used != last:
-        return VolumeDescription(name, True, note=f"{where}; the one on {last.node.name} was used later")
-    return VolumeDescription(name, True, note=where if used.node.site else "")
+        return VolumeDescription(name, True, special_case=VolumeExists(name, used.node.name, last.node.name))
+    if used.node.site:
+        return VolumeDescription(name, True, special_case=VolumeExists(name, used.node.name))
+    return VolumeDescription(name, True)
 
 
 def _describe_new(name: str, formerly: Sequence[str], others: Collection[str]) -> VolumeDescription:
     unclaimed = Volume.objects.filter(owner=None, name=name, delete_wanted=False).exclude(node__site="")
     if orphan := unclaimed.select_related("node").first():
-        text = (
-            f"volume {name} is new; {orphan.node.name} has one of that name whose owner is unknown, "
-            f"and an administrator can give it to you: {DMS} volumes assign"
-        )
-        return VolumeDescription(name, False, note=text)
+        return VolumeDescription(name, False, special_case=VolumeUnclaimed(name, orphan.node.name))
     near = [item for item in formerly if item in others] + get_close_matches(name, sorted(others), 1, SIMILAR)
     return VolumeDescription(name, False, near[0] if near else "")

@@ -28,6 +28,7 @@ from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.document import deserialize_volumes
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.replica_expansion import group_by_service
+from deployments.statements.volumes import VolumeLeftBehind
 from deployments.storage.recovery.selectors import (
     explain_blocked_recovery,
     is_node_gone,
@@ -110,15 +111,18 @@ class VolumeHomes:
                 return Reason("volume", text, path, hint=hint)
         return None
 
-    def describe_left_behind(self, node: Node) -> Iterator[str]:
-        """Yield a sentence for each volume whose last used copy is not on this node."""
+    def iter_left_behind(self, node: Node) -> Iterator[VolumeLeftBehind]:
+        """Yield each volume whose last used copy is not on this node."""
         for last, *others in self.copies.values():
             if last.node_id != node.pk and last.pk:
-                older = any(copy.node_id == node.pk for copy in others)
-                begins = "uses an older copy of it" if older else "begins with an empty one"
-                yield (
-                    f"the volume {format_volume_label(last)} stays behind on {last.node.name}; "
-                    f"on {node.name}, {self.spec.name} {begins}"
+                yield VolumeLeftBehind(
+                    group=self.spec.name,
+                    volume=last.name,
+                    origin=last.node.name,
+                    target=node.name,
+                    has_older_copy=any(copy.node_id == node.pk for copy in others),
+                    service=last.allocation_name,
+                    path=last.destination,
                 )
 
 
@@ -331,5 +335,5 @@ def record_volumes_left_behind(
         return
     nodes = {row.ensemble_node: row.node for row in rows.select_related("node")}
     for name, node in nodes.items():
-        for text in places[name].describe_left_behind(node):
-            record_timeline_event(deployment, EventKind.NOTICE, text, left_behind=True)
+        for event in places[name].iter_left_behind(node):
+            record_timeline_event(deployment, EventKind.NOTICE, event, left_behind=True)

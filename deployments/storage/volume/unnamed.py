@@ -23,9 +23,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record_timeline_event
+from deployments.services.timeline import is_on_timeline, record_timeline_event
 from deployments.spec.ensemble.model import VolumeSpec
-from deployments.storage.volume.descriptions import VolumeDescription
+from deployments.statements.volumes import UnnamedVolumeMounted, UnnamedVolumeUnused, VolumeOrigin
 from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.person_keys import append_person_key, split_person_key
@@ -126,19 +126,14 @@ def _claim_volume(
     Volume.objects.update_or_create(
         node=allocation.node, folder=create_folder(name), name=name, defaults=place | values
     )
-    description = VolumeDescription(split_person_key(name)[0], exists=reused is not None)
     if reused:
-        beside = ""
+        origin = VolumeOrigin.REUSED
     elif not inherit:
-        beside = ", and gets the files of the container engine's own volume"
+        origin = VolumeOrigin.CONTAINER_ENGINE
     else:
-        beside = ", because another deployment of this name has its own" if rows else ""
-    record_timeline_event(
-        deployment,
-        EventKind.NOTICE,
-        f"{path} of {allocation}: {description.sentence}{beside}",
-        allocation=allocation,
-    )
+        origin = VolumeOrigin.NEW_BESIDE_OTHER if rows else VolumeOrigin.NEW
+    event = UnnamedVolumeMounted(allocation.name, path, split_person_key(name)[0], origin)
+    record_timeline_event(deployment, EventKind.NOTICE, event, allocation=allocation)
     return name
 
 
@@ -164,12 +159,9 @@ def record_unused_volumes(allocation: Allocation) -> None:
         name, person = split_person_key(row.name)
         # Deployments that ran side by side have left several volumes for one path.
         spare = row.allocation_name == allocation.name and row.destination in mounted
-        text = (
-            f"this version does not mount the volume {name}, which was {row.destination} of {row.allocation_name}; "
-            f"its files stay until the last deployment called {deployment.name} is deleted"
-        )
-        if person == deployment.person and not spare and not deployment.events.filter(text=text).exists():
-            record_timeline_event(deployment, EventKind.NOTICE, text)
+        event = UnnamedVolumeUnused(row.allocation_name, row.destination, name, deployment.name)
+        if person == deployment.person and not spare and not is_on_timeline(deployment, event):
+            record_timeline_event(deployment, EventKind.NOTICE, event)
 
 
 def list_cascading_volumes(deployments: QuerySet[Deployment]) -> list[str]:

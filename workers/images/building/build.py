@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.legacy_text import BUILD_PROGRESS_PREFIX
 from capabilities.rules.refusal import Refusal
+from deployments.rules.progress import build_image_progress
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
@@ -88,7 +88,7 @@ class ImageBuilder:
             raise ExecutorError(Cause.BUILD_FAILED, "this executor gets no folder")
         context.fetch()
         log.write(f"building {request.workload.image}\n")
-        request.progress(BUILD_PROGRESS_PREFIX)
+        request.progress(build_image_progress())
 
         bases: set[str] = set()
 

@@ -21,9 +21,9 @@ from docker.errors import APIError, NotFound
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
-from capabilities.rules.legacy_text import BUILD_PROGRESS_PREFIX
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
+from deployments.rules.progress import build_image_progress
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
@@ -115,7 +115,7 @@ class Workbench:
             provision.format_container_name(request.node_did, request.execution_id) + provision.BUILD_SUFFIX
         )
         self._written = self._checked_bytes = 0
-        self._progress, self._report_at = BUILD_PROGRESS_PREFIX, 0.0
+        self._progress, self._report_at = build_image_progress(), 0.0
         self._until = time.monotonic() + NUMBERS.image_build_s
         self._abort_reason = ""
         self._check_at = 0.0
@@ -124,7 +124,7 @@ class Workbench:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
         self._progress, self._report_at = (
-            f"{BUILD_PROGRESS_PREFIX}: {where}",
+            build_image_progress(where),
             time.monotonic() + PROGRESS_EVERY_S,
         )
         self._request.progress(self._progress)

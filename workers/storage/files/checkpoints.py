@@ -15,6 +15,7 @@ from typing import Final
 from django.conf import settings
 from django.utils import timezone
 
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.services.checkpoints import (
     build_incomplete_results_refusal,
     find_last_copy,
@@ -22,10 +23,16 @@ from deployments.lifecycle.allocation.services.checkpoints import (
     iter_saved_results,
 )
 from deployments.models import Allocation
+from deployments.rules.events import FIELD_MAX
 from deployments.rules.failures import Cause
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.results import AttemptResults
-from node.pages.rules.local_time import format_local_time
+from deployments.statements.results import (
+    ContinuesWithAttempt,
+    ContinuesWithCopy,
+    ResultEntriesSkipped,
+    ResultsLost,
+)
 from node.workers.stopping import raise_if_stopping
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.result_bundles import add_result_to_bundle
@@ -34,6 +41,7 @@ from workers.storage.files.store import BundleStore
 
 # This file lists the paths in the order of their positions, because a later version may have other `results`.
 PATHS_FILE: Final = "paths.json"
+SKIPPED_NAMED_MAX: Final = 10
 # After these ends, a job's newest results may never come. It continues with the newest that this site has.
 RESULTS_LOST_CAUSES: Final = frozenset({Cause.ABANDONED, Cause.NODE_LOST, Cause.STOPPED_THERE})
 
@@ -52,7 +60,7 @@ def read_checkpoint_paths(store: BundleStore, digest: str) -> list[str] | None:
     return None
 
 
-def make_checkpoint(instance: Allocation) -> tuple[str | None, str]:
+def make_checkpoint(instance: Allocation) -> tuple[str | None, Statement | None]:
     """Return the digest of an ended job's newest results, if it left any, and a note for its owner.
 
     Raise Refusal unless this site has all of them.
@@ -60,7 +68,7 @@ def make_checkpoint(instance: Allocation) -> tuple[str | None, str]:
     if instance.reason in RESULTS_LOST_CAUSES:
         return _choose_last_complete_results(instance)
     if (saved := find_saved_results(instance)) is None:
-        return None, ""
+        return None, None
     return _pack_archive(instance, saved, require_saved_archive(instance, saved))
 
 
@@ -72,7 +80,7 @@ def require_saved_archive(instance: Allocation, saved: AttemptResults) -> Path:
     return archive
 
 
-def _choose_last_complete_results(instance: Allocation) -> tuple[str | None, str]:
+def _choose_last_complete_results(instance: Allocation) -> tuple[str | None, Statement | None]:
     """Return the newer of the last periodic copy, and the results of the last attempt that has ended."""
     copy = find_last_copy(instance)
     for saved in iter_saved_results(instance):
@@ -80,21 +88,15 @@ def _choose_last_complete_results(instance: Allocation) -> tuple[str | None, str
             break
         if not saved.losses and (archive := find_saved_archive(instance, saved)):
             digest, note = _pack_archive(instance, saved, archive)
-            return digest, note or f"it continues with the results of attempt {saved.attempt}"
+            return digest, note or ContinuesWithAttempt(saved.attempt)
     if copy is not None:
-        return (
-            copy.digest,
-            f"it continues with the copy from {format_local_time(copy.taken_at, timezone.now())}",
-        )
+        return copy.digest, ContinuesWithCopy(copy.taken_at, chosen_at=timezone.now())
     if instance.started_at is None:
-        return None, ""
-    return (
-        None,
-        f"this site has no copy of its results from {instance.node.name}, so the work done there is lost",
-    )
+        return None, None
+    return None, ResultsLost(instance.node.name)
 
 
-def _pack_archive(instance: Allocation, saved: AttemptResults, archive: Path) -> tuple[str, str]:
+def _pack_archive(instance: Allocation, saved: AttemptResults, archive: Path) -> tuple[str, Statement | None]:
     builder = BundleBuilder(
         BundleStore.for_owner(settings.DMS_HOME.root, instance.owner.did), lambda size: raise_if_stopping()
     )
@@ -104,5 +106,5 @@ def _pack_archive(instance: Allocation, saved: AttemptResults, archive: Path) ->
             add_result_to_bundle(builder, instance, archive, place, str(position))
     add_checkpoint_paths(builder, paths)
     # Tools leave links to their own logs beside a checkpoint. Those must not cost the training.
-    skipped = "; ".join(builder.left_out)
-    return builder.finish().digest, skipped and f"the next attempt does not get all entries: {skipped}"
+    skipped = tuple(omission[:FIELD_MAX] for omission in builder.left_out[:SKIPPED_NAMED_MAX])
+    return builder.finish().digest, ResultEntriesSkipped(skipped) if skipped else None

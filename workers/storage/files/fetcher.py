@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import BLOCKED_PROGRESS_PREFIX
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
+from deployments.rules.progress import Progress, build_blocked_progress
 from deployments.spec.formats.bundle import (
     CHUNKS_PER_REQUEST_MAX,
     Bundle,
@@ -42,7 +42,7 @@ class BundleFetcher:
     store: BundleStore
     digest: str
     source: ChunkSource
-    report: Callable[[str], None]
+    report: Callable[[str | Progress], None]
     stopped: Callable[[], bool]
     approve: Callable[[Bundle, int], None] = lambda bundle, missing_bytes: None
     _total_bytes: int = 0
@@ -91,7 +91,7 @@ class BundleFetcher:
                 raise refused or Refusal("files_missing", f"{self.source.name} does not have all of them")
             if refused is not None and waited_s >= REPORT_WAIT_AFTER_S:
                 self._is_blocked, self._reported_mib = True, -1
-                self.report(f"{BLOCKED_PROGRESS_PREFIX}cannot fetch its files: {refused.detail_with_hint}")
+                self.report(build_blocked_progress(f"cannot fetch its files: {refused.detail_with_hint}"))
             sleep_unless_stopping(PAUSE_S)
 
     def _receive_chunks(self, groups: list[list[str]]) -> Iterator[bytes]:

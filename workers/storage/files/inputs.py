@@ -16,13 +16,14 @@ from typing import TypeVar
 
 from django.conf import settings
 
-from capabilities.rules.legacy_text import is_start_blocked
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.models import Allocation
+from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.fields.volumes import iter_required_folders
+from deployments.statements.results import ContinuesWithAttempt
 from node.machine.services.ledger import clear_reservation_expiry
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.rules import is_on_worker_node
@@ -145,7 +146,7 @@ def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> 
     except Refusal as refusal:
         raise ExecutorError(Cause.RESULTS_INCOMPLETE, refusal.detail) from None
     if saved.attempt:
-        record_node_notice(allocation, f"it continues with the results of attempt {saved.attempt}")
+        record_node_notice(allocation, ContinuesWithAttempt(saved.attempt))
     places = zip(saved.paths or wanted, saved.places, strict=False)
     return StoredResults(archive, {path: place for path, place in places if place and path in wanted})
 
@@ -202,8 +203,8 @@ def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> Executio
     return replace(request, mounts=tuple(mounts))
 
 
-def _report_dataset_progress(request: ExecutionRequest, dataset: str, text: str) -> None:
-    request.progress(text if is_start_blocked(text) else f"dataset {dataset[:60]}: {text}")
+def _report_dataset_progress(request: ExecutionRequest, dataset: str, progress: str | Progress) -> None:
+    request.progress(progress if isinstance(progress, Progress) else f"dataset {dataset[:60]}: {progress}")
 
 
 def _add_downloads(request: ExecutionRequest) -> ExecutionRequest:
@@ -264,7 +265,7 @@ def fetch_bundle_and_run(
     source: ChunkSource | None,
     use: Callable[[], Result],
     *,
-    report: Callable[[str], None] = lambda text: None,
+    report: Callable[[str | Progress], None] = lambda progress: None,
     stopped: Callable[[], bool] = lambda: False,
     allocation: Allocation | None = None,
 ) -> Result:

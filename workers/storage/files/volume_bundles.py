@@ -13,9 +13,12 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.models import Allocation
+from deployments.rules.events import FIELD_MAX
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
+from deployments.statements.service_notices import FilesMerged, FilesNotReverted
 from deployments.storage.volume.services import is_named_volume
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.files.seeds import UidGid, read_volume_seeds, record_volume_seed
@@ -77,8 +80,8 @@ def merge_instance_bundle(
         with suppress(Refusal):  # without those files, all that differs counts as the service's
             record_volume_seed(volume, store, before, user)
 
-    def report(text: str) -> None:
-        record_node_notice(instance, f"in {place!r}, {text}")
+    def report(conflict: Statement) -> None:
+        record_node_notice(instance, FilesMerged(place, conflict))
 
     try:
         merge_bundle_into_volume(volume, store, digest, user, report=report, alive=alive)
@@ -107,4 +110,4 @@ def revert_bundle_merges(ended: Allocation, alive: Callable[[], object]) -> None
             try:
                 merge_instance_bundle(row, volume, store, alive, seeds[-1].user)
             except ExecutorError as error:
-                record_node_notice(row, f"{error.detail}; its next start tries again")
+                record_node_notice(row, FilesNotReverted(error.detail[:FIELD_MAX]))

@@ -15,6 +15,7 @@ from itertools import accumulate, count
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.statements import Statement
 from deployments.spec.formats.entries import (
     FILE,
     FOLDER,
@@ -26,6 +27,7 @@ from deployments.spec.formats.entries import (
     align_entries_by_path,
     quote_file_name,
 )
+from deployments.statements.service_notices import ChangedFileKept, ChangedFileRenamed, MoreFilesKept
 from workers.storage.files.seeds import UidGid, read_volume_seeds, record_volume_seed
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import resolve_entry_owner
@@ -33,7 +35,7 @@ from workers.storage.files.volume_editor import VolumeEditor
 from workers.storage.volume.folders import get_seed_path
 
 # Hears a sentence about a file of the workload.
-ReportConflict = Callable[[str], None]
+ReportConflict = Callable[[Statement], None]
 CONFLICTS_REPORTED_MAX: Final = 200
 
 
@@ -141,9 +143,7 @@ class VolumeMerge:
             if change.new.owner is not None:
                 self._update_owner(change, change.new, change.new.owner)
         if self._conflicts > CONFLICTS_REPORTED_MAX:
-            self._report(
-                f"{self._conflicts - CONFLICTS_REPORTED_MAX} more files that the service has written are kept"
-            )
+            self._report(MoreFilesKept(self._conflicts - CONFLICTS_REPORTED_MAX))
 
     def _update_owner(self, change: PathChange, new: BundleEntry, owner: UidGid) -> None:
         """Bring a new owner, and a new mode of the volume's own folder, unless the service has set others."""
@@ -167,9 +167,7 @@ class VolumeMerge:
         if existing is not None and change.is_untouched(existing):
             self._files.remove(change.path)
         elif existing is not None:
-            self._report_conflict(
-                f"{quote_file_name(change.path)} is not in this version; it stays, because the service changed it"
-            )
+            self._report_conflict(ChangedFileKept(quote_file_name(change.path)))
 
     def _install(self, change: PathChange, new: BundleEntry, *, needed: bool = False) -> None:
         existing, owner = self._files.find_entry(new.path, [new, *change.had]) or (None, None)
@@ -211,13 +209,10 @@ class VolumeMerge:
             if self._files.find_entry(posixpath.join(folder, candidate)) is None
         )
         # First the line: after a crash, nothing would show the conflict any more.
-        self._report_conflict(
-            f"this version and the service both changed {quote_file_name(path)}; "
-            f"the service's is now {quote_file_name(free_name)}"
-        )
+        self._report_conflict(ChangedFileRenamed(quote_file_name(path), quote_file_name(free_name)))
         self._files.rename(path, free_name)
 
-    def _report_conflict(self, text: str) -> None:
+    def _report_conflict(self, conflict: Statement) -> None:
         self._conflicts += 1
         if self._conflicts <= CONFLICTS_REPORTED_MAX:
-            self._report(text)
+            self._report(conflict)

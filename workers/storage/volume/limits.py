@@ -9,13 +9,14 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.models import Allocation
-from deployments.rules.events import EventKind, News
-from deployments.rules.failures import format_disk_hint
+from deployments.rules.events import FIELD_MAX, News
+from deployments.rules.limit_hints import SINGLE_TASK
 from deployments.rules.limits import compute_resource_limits
 from deployments.services.timeline import broadcast_deployment_change, record_node_notice
 from deployments.spec.ensemble.model import LIMIT
-from node.machine.rules.quantities import format_byte_size
+from deployments.statements.service_notices import DiskNearlyFull, LargestDiskUse, ResultsNearlyTooLarge
 from node.machine.rules.resources import Resources
 from node.models import Volume
 from node.selectors import find_onboarded_resources
@@ -43,48 +44,48 @@ def warn_near_disk_limit(
     used: int,
     limit: int,
     *,
-    place: Callable[[], str] | None = None,
+    place: Callable[[], LargestDiskUse] | None = None,
     limited_by: str = "",
 ) -> None:
     """Write a line on the timeline when the allocation has just used 80 or 95 percent of its disk limit.
 
     `place` says where most of its files are. `limited_by` names the cause of a limit that its owner has not chosen.
     """
-    if not (percent := _find_new_percentage(allocation, "disk_percent", used, limit)):
+    percent = _find_warning_percentage(used, limit)
+    if not percent or allocation.events.filter(data__disk_percent__gte=percent).exists():
         return
-    text = f"it has used {format_byte_size(used)} of the {format_byte_size(limit)} of disk that it may write"
-    if limited_by:
-        text += f" within {limited_by}"
-    if place:
-        text += f", most of it in {place()}"
-    hint = format_disk_hint(str(allocation), allocation.deployment_id)
-    _record_warning(allocation, f"{text}; at the limit it ends. {hint}", disk_percent=percent)
+    warning = DiskNearlyFull(
+        service=allocation.name,
+        deployment_id=allocation.deployment_id,
+        used_bytes=used,
+        limit_bytes=limit,
+        is_run=str(allocation) == SINGLE_TASK,
+        pool=limited_by,
+        largest_use=place() if place else None,
+    )
+    _record_warning(allocation, warning, disk_percent=percent)
 
 
 def warn_near_results_limit(allocation: Allocation, size: int) -> None:
     """Write a line on the timeline when the results have just reached 80 or 95 percent of what the node stores."""
     limit = NUMBERS.results_max_bytes
-    if percent := _find_new_percentage(allocation, "results_percent", size, limit):
-        text = (
-            f"its results have {format_byte_size(size)}, and {allocation.node.name} keeps at most "
-            f"{format_byte_size(limit)} of them. Delete old checkpoints, or raise DMS_RESULTS_MAX_BYTES there"
-        )
-        _record_warning(allocation, text, results_percent=percent)
+    percent = _find_warning_percentage(size, limit)
+    warnings = allocation.events.filter(fields__notice__code=ResultsNearlyTooLarge.code)
+    if percent and not warnings.filter(fields__notice__fields__percent__gte=percent).exists():
+        _record_warning(allocation, ResultsNearlyTooLarge(allocation.node.name, size, limit, percent))
 
 
-def _find_new_percentage(allocation: Allocation, field: str, used: int, limit: int) -> int:
-    """Return the highest percentage in `WARNED_AT` that is reached, or 0 if the timeline has it already."""
-    percent = max((step for step in WARNED_AT if limit and used * 100 >= limit * step), default=0)
-    notices = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
-    return 0 if not percent or notices.filter(**{f"data__{field}__gte": percent}).exists() else percent
+def _find_warning_percentage(used: int, limit: int) -> int:
+    """Return the highest percentage in `WARNED_AT` that is reached, or 0."""
+    return max((step for step in WARNED_AT if limit and used * 100 >= limit * step), default=0)
 
 
-def _record_warning(allocation: Allocation, text: str, **fields: int) -> None:
-    record_node_notice(allocation, text, news=News.LIMIT, **fields)
+def _record_warning(allocation: Allocation, warning: Statement, **fields: int) -> None:
+    record_node_notice(allocation, warning, news=News.LIMIT, **fields)
     broadcast_deployment_change(allocation.deployment, [allocation.node_id])
 
 
-def describe_largest_disk_use(allocation: Allocation, executor: Runtime, own_bytes: int) -> str:
+def find_largest_disk_use(allocation: Allocation, executor: Runtime, own_bytes: int) -> LargestDiskUse:
     """Return where the allocation has written most: a volume, or a folder of its own disk."""
     volumes = {
         row.name: row.charges[allocation.pk]
@@ -93,10 +94,8 @@ def describe_largest_disk_use(allocation: Allocation, executor: Runtime, own_byt
     }
     name = max(volumes, key=lambda volume_name: volumes[volume_name], default="")
     if name and volumes[name] >= own_bytes:
-        where = _map_mount_destinations(allocation).get(name, "")
-        return f"the volume {name}" + (f" ({where})" if where else "")
-    folder = executor.find_fullest_folder(allocation.execution_id)
-    return f"the folder {folder} of its own disk" if folder else "its own disk"
+        return LargestDiskUse(volume=name, path=_map_mount_destinations(allocation).get(name, ""))
+    return LargestDiskUse(path=executor.find_fullest_folder(allocation.execution_id)[:FIELD_MAX])
 
 
 def _map_mount_destinations(allocation: Allocation) -> Mapping[str, str]:

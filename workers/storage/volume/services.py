@@ -21,7 +21,6 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.product import DMS
 from deployments.models import Allocation
 from deployments.remote.lending.leftovers import is_ended_site
 from deployments.rules import states
@@ -194,12 +193,12 @@ def may_use_volumes(allocation: Allocation) -> bool:
     return bool(allocation.parsed_spec.volumes) or left.exists()
 
 
-def describe_missing_volume_wait(allocation: Allocation) -> str:
-    """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
+def find_missing_volume(allocation: Allocation) -> str:
+    """Return the name of a volume for which an allocation has to wait, because its folder is gone; or an empty text."""
     for row, name in _list_needed_volumes(allocation, incoming=False):
         if not os.path.lexists(get_volume_folder(settings.DMS_HOME.root, row.folder, row.name)):
             mark_volume_missing(row, timezone.now())
-            return f"a volume's files are gone: restore them, or {DMS} volumes delete {name}"
+            return name
         mark_volume_present(row)
     return ""
 

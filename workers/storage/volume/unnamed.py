@@ -9,8 +9,9 @@ from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.service_notices import VolumesNotRescued
 from deployments.storage.volume.unnamed import claim_unnamed_volumes
 from workers.executors.base import Cause, ExecutorError, Runtime, VolumeRescueError
 from workers.executors.order import Mount
@@ -63,9 +64,8 @@ def rescue_engine_volumes(allocation: Allocation, executor: Runtime, alive: Call
             allocation.execution_id, UnnamedVolumes(allocation, inherit=False), report_progress
         )
     except VolumeRescueError as fault:
-        record_timeline_event(
-            allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation
-        )
+        event = VolumesNotRescued(allocation.name, str(fault)[:FIELD_MAX])
+        record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
     except ExecutorError as error:
         return not error.transient
     return True

@@ -13,7 +13,6 @@ from functools import partial
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import is_building_image
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, unpack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
@@ -53,7 +52,7 @@ from workers.streams.node import (
 
 __all__ = ["AllocationLogs", "get_allocation_log_folder", "store_attempt_log"]
 FOLLOW_PAUSE_S = 0.5
-POLLED_FIELDS = ("status", "execution_id", "attempt", "progress")
+POLLED_FIELDS = ("status", "execution_id", "attempt", "progress", "progress_kind")
 AttemptBatch = tuple[int, list[LogPiece]]
 NoticeCallback = Callable[[bytes], None]
 
@@ -329,7 +328,7 @@ def _follow_build(
 
 def _has_build_log(allocation: Allocation) -> bool:
     """Say whether the preparation of an allocation without an attempt builds its image, or has built it."""
-    return is_building_image(allocation.progress) or has_stored_output(allocation, 1)
+    return allocation.is_building_image or has_stored_output(allocation, 1)
 
 
 def _build_attempt_notice(allocation: Allocation, attempt: int) -> list[LogPiece]:
@@ -346,7 +345,7 @@ def _has_started(allocation: Allocation) -> bool:
     The log of one whose image is being built begins with the output of the build.
     """
     has_ended = allocation.status in states.ALLOCATION_TERMINAL
-    writes = allocation.status != Allocation.Status.PENDING or is_building_image(allocation.progress)
+    writes = allocation.status != Allocation.Status.PENDING or allocation.is_building_image
     return allocation.attempt > 0 and (has_ended or writes)
 
 

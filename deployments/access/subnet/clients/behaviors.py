@@ -24,6 +24,7 @@ from deployments.access.subnet.rules.wire import Way
 from deployments.models import Deployment, Subnet, SubnetClient
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
+from deployments.statements.private_network import DisconnectCause
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -140,7 +141,7 @@ def client_ended(call: Call, request: ClientEndRequest) -> Clients:
     if len(matches) > 1:
         hint = f"give the id: {', '.join(f'{row.pk} ({row.identity})' for row in matches)}"
         raise Refusal("ambiguous", f"{len(matches)} computers have this name", status=409, hint=hint)
-    disconnect_subnet_client(matches[0], reason=f"{call.invoker} asked for it", actor=call.invoker.did)
+    disconnect_subnet_client(matches[0], DisconnectCause.REQUESTED, call.invoker)
     return Clients(clients=build_client_entries(deployment, [row for row in rows if row is not matches[0]]))
 
 

@@ -10,6 +10,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from capabilities.services import get_api_scope
 from deployments.access.open.services import OPEN
 from deployments.access.sharing.checks import find_capability_refusal
@@ -24,6 +25,7 @@ from deployments.services.timeline import (
     load_last_start_time,
     record_timeline_event,
 )
+from deployments.statements.private_network import ComputerConnected, ComputerDisconnected, DisconnectCause
 
 # Each client takes an address in every network, and a place in the plan that all machines get.
 PER_PERSON_MAX: Final = 8
@@ -48,18 +50,19 @@ def create_subnet_client(
             created_at=now,
             expires_at=expires_at,
         )
-        _record_and_replan(deployment, f"{by} connected the computer {row} to the private network", by.did)
+        _record_and_replan(deployment, ComputerConnected(str(row), str(by)), by.did)
     return row
 
 
-def disconnect_subnet_client(row: SubnetClient, *, reason: str, actor: str = "") -> None:
+def disconnect_subnet_client(
+    row: SubnetClient, cause: DisconnectCause, actor: Identity | None = None
+) -> None:
     """Take a computer out of the network. Its router then forgets the key."""
     with transaction.atomic():
         deployment = _lock_deployment(row.deployment_id)
         if deployment and SubnetClient.objects.filter(pk=row.pk).delete()[0]:
-            _record_and_replan(
-                deployment, f"the computer {row} of {row.identity} is disconnected: {reason}", actor
-            )
+            event = ComputerDisconnected(str(row), str(row.identity), cause, str(actor or ""))
+            _record_and_replan(deployment, event, actor.did if actor else "")
 
 
 def disconnect_stale_clients(now: datetime) -> None:
@@ -70,11 +73,11 @@ def disconnect_stale_clients(now: datetime) -> None:
         if (person.pk, deployment.pk) not in lacking:
             lacking[person.pk, deployment.pk] = not _may_use(person, deployment)
         if deployment.status in states.TERMINAL or row.created_at < load_last_start_time(deployment):
-            disconnect_subnet_client(row, reason="the deployment has ended")
+            disconnect_subnet_client(row, DisconnectCause.DEPLOYMENT_ENDED)
         elif row.expires_at and row.expires_at <= now:
-            disconnect_subnet_client(row, reason="its time is over")
+            disconnect_subnet_client(row, DisconnectCause.EXPIRED)
         elif lacking[person.pk, deployment.pk]:
-            disconnect_subnet_client(row, reason=f"{person} may no longer use the deployment")
+            disconnect_subnet_client(row, DisconnectCause.RIGHT_LOST)
 
 
 def _may_use(person: Identity, deployment: Deployment) -> bool:
@@ -89,8 +92,8 @@ def _lock_deployment(deployment_id: str) -> Deployment | None:
     return Deployment.objects.select_for_update(of=("self",), no_key=True).filter(pk=deployment_id).first()
 
 
-def _record_and_replan(deployment: Deployment, text: str, actor: str) -> None:
-    record_timeline_event(deployment, EventKind.NOTICE, text, actor=actor)
+def _record_and_replan(deployment: Deployment, event: Statement, actor: str) -> None:
+    record_timeline_event(deployment, EventKind.NOTICE, event, actor=actor)
     request_subnet_replan(deployment)
     broadcast_deployment_change(deployment)
 

@@ -31,6 +31,7 @@ from deployments.models import Charge, Contract, Deployment, Statement
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.availability import ContractEndsEarly
 from node.models import Peer
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
@@ -220,13 +221,10 @@ def _notify_contract_change(row: Contract) -> None:
 def _notify_deployments(row: Contract) -> None:
     """Tell the owners of what runs under a contract that it ends early."""
     live = Q(allocations__contract=row, allocations__desired__in=states.WANTED, status__in=states.UNFINISHED)
-    text = (
-        f"{row} with {get_site_name(row.site)} ends on {row.ends_at:%Y-%m-%d %H:%M} UTC: "
-        "then its work moves or stops"
-    )
+    event = ContractEndsEarly(str(row), get_site_name(row.site), row.ends_at)
     for deployment in Deployment.objects.filter(pk__in=Deployment.objects.filter(live).values("pk")):
         with transaction.atomic():
-            record_timeline_event(deployment, EventKind.NOTICE, text, news=News.EVICTED)
+            record_timeline_event(deployment, EventKind.NOTICE, event, news=News.EVICTED)
             broadcast_deployment_change(deployment)
 
 

@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from capabilities.rules.supplies import Holder
 from deployments.rules.failures import Cause
+from deployments.rules.progress import ProgressKind
 
 
 class DesiredAction(StrEnum):
@@ -64,6 +65,7 @@ class ProgressReport(InstanceReport):
     """A text about the work or the wait of a node."""
 
     text: str
+    kind: ProgressKind = ProgressKind.WORKING
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,13 +24,21 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules.results import starts_empty
 from deployments.models import Allocation, Deployment, DeploymentEvent, ResultsCopy
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, RESTORED_BY_NODE, Resume
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.formats.results import AttemptResults
+from deployments.statements.results import (
+    CheckpointFailed,
+    ResultsDiscarded,
+    ResultsInherited,
+    ResultsNotMatched,
+)
+from deployments.statements.service_notices import ServiceNotice
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task of the host node that brings the results of another node home, and makes checkpoints of them.
@@ -81,7 +89,7 @@ def build_incomplete_results_refusal(instance: Allocation, reason: str) -> Refus
     """Return the refusal to continue a job without all of its results."""
     return Refusal(
         Cause.RESULTS_INCOMPLETE,
-        f"the results of {instance} are incomplete: {reason}",
+        f"the results of {instance.name} are incomplete: {reason}",
         status=409,
         hint=f"{DMS} start {instance.deployment_id[:8]} --no-resume starts it without them",
     )
@@ -104,16 +112,8 @@ def discard_results_for_start(instances: Iterable[Allocation], resume: bool | No
             source = shlex.quote(
                 f"{instance.deployment_id[:8]}/{instance.name}:{next(filter(None, saved.places))}"
             )
-            command = f"{DMS} deployments cp --attempt {saved.attempt} {source} ."
-            text = f"{instance} starts without its earlier results; {command} fetches them"
-            record_timeline_event(
-                instance.deployment,
-                EventKind.NOTICE,
-                text[:1000],
-                allocation=instance,
-                code="results_discarded",
-                attempt=saved.attempt,
-            )
+            event = ResultsDiscarded(instance.name, saved.attempt, source[:FIELD_MAX])
+            record_timeline_event(instance.deployment, EventKind.NOTICE, event, allocation=instance)
         discard_results(Allocation.objects.filter(pk=instance.pk))
 
 
@@ -133,16 +133,14 @@ def list_due_checkpoints() -> QuerySet[Allocation]:
 
 
 @transaction.atomic
-def store_checkpoint(instance: Allocation, digest: str | None, note: str = "") -> None:
+def store_checkpoint(instance: Allocation, digest: str | None, note: Statement | None = None) -> None:
     """Let the successor of a job start. Without a `digest`, it gets what the instance began with."""
     deployment = Deployment.objects.select_for_update(no_key=True).get(pk=instance.deployment_id)
     if not _select_due_attempt(instance).update(checkpoint=digest or instance.checkpoint, **NOT_DUE):
         return
     if note:
-        text = f"{instance}: {note}"[:1000]
-        record_timeline_event(
-            deployment, EventKind.NOTICE, text, allocation=instance, code="checkpoint_note", note=note
-        )
+        event = ServiceNotice(instance.name, note)
+        record_timeline_event(deployment, EventKind.NOTICE, event, allocation=instance)
     # Large results may have taken hours, so a launch or a move gets its time again.
     now = timezone.now()
     deadline_at = now + timedelta(seconds=NUMBERS.deployment_deadline_s)
@@ -156,10 +154,8 @@ def store_checkpoint_problem(instance: Allocation, problem: str) -> None:
     """Store why a job cannot continue on another machine. Its checkpoint stays due, so a successor there waits."""
     deployment = Deployment.objects.select_for_update(no_key=True).get(pk=instance.deployment_id)
     if _select_due_attempt(instance).update(checkpoint_problem=problem[:1000]):
-        text = f"{instance} cannot continue on another machine: {problem}"[:1000]
-        record_timeline_event(
-            deployment, EventKind.NOTICE, text, allocation=instance, code="checkpoint_failed", problem=problem
-        )
+        event = CheckpointFailed(instance.name, problem[:FIELD_MAX])
+        record_timeline_event(deployment, EventKind.NOTICE, event, allocation=instance)
 
 
 def _select_due_attempt(instance: Allocation) -> QuerySet[Allocation]:
@@ -185,14 +181,12 @@ def inherit_results(deployment: Deployment, successor: Allocation, predecessor: 
         successor.resume == Resume.FROM_CHECKPOINT
         and successor.parsed_spec.results != predecessor.parsed_spec.results
     ):
-        text = f"{successor} starts empty: its machine runs release 0.5, which cannot match changed `results`"
         record_timeline_event(
-            deployment, EventKind.NOTICE, text, allocation=successor, code="results_not_matched"
+            deployment, EventKind.NOTICE, ResultsNotMatched(successor.name), allocation=successor
         )
         return
     rows.update(checkpoint=predecessor.checkpoint)
     if not on_same_node or successor.resume == Resume.FROM_CHECKPOINT:
-        text = f"{successor} continues with the results of its last attempt"
         record_timeline_event(
-            deployment, EventKind.NOTICE, text, allocation=successor, code="results_inherited"
+            deployment, EventKind.NOTICE, ResultsInherited(successor.name), allocation=successor
         )

@@ -21,6 +21,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import KEEP, STARTED, HealthcheckSpec
+from deployments.statements.attempts import HealthChanged
 
 FIELDS = (
     "pk",
@@ -136,11 +137,5 @@ def record_health_result(row: MonitoredAttempt, *, state: str, failures: int, de
 def _record_health_change(
     deployment: Deployment, allocation: Allocation, before: str, state: str, failures: int, detail: str
 ) -> None:
-    text = f"{allocation} is {state}"
-    if state == HealthState.HEALTHY and before == HealthState.UNHEALTHY:
-        text += " again"
-    elif state == HealthState.UNHEALTHY:
-        text += f" after {failures} failure{'s' if failures > 1 else ''} in a row"
-    record_timeline_event(
-        deployment, EventKind.HEALTH, f"{text}: {detail}", allocation=allocation, health=state
-    )
+    event = HealthChanged(allocation.name, HealthState(state), HealthState(before), failures, detail)
+    record_timeline_event(deployment, EventKind.HEALTH, event, allocation=allocation, health=state)

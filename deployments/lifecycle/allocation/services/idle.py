@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from django.db.models import Q
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.product import DMS
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules.idle import (
     IdleGpuAction,
     IdleGpuNotice,
@@ -17,6 +17,7 @@ from deployments.lifecycle.allocation.rules.idle import (
 from deployments.models import STOPPING, Allocation, AllocationSample
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.idle_gpus import GpusIdle, GpusUsedAgain
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
 from node.pages.rules.formats import format_time_span
@@ -55,16 +56,17 @@ def _check_allocation(row: Allocation, since: datetime, now: datetime) -> str:
     if action is IdleGpuAction.END:
         return f"it left its GPUs idle, and the notice of {format_time_span(hours * 3_600)} is over"
     if action is IdleGpuAction.IN_USE:
-        _record_notice(row, f"{row} uses its GPUs again", in_use=True)
+        _record_notice(row, GpusUsedAgain(row.name), in_use=True)
     elif action is IdleGpuAction.WARN:
-        names = ", ".join(f"GPU {gpu.get('index')}" for gpu in gpu_samples[-1][1])
-        text = f"{row} holds {names} and has not used it for {format_time_span(NUMBERS.gpu_idle_s)}"
-        advice = (
-            f"The owner of {row.node} lets it end in {format_time_span(hours * 3_600)} unless it computes by then"
-            if hours
-            else f"If it is no longer needed, others can have it: {DMS} stop {row.deployment_id[:8]}"
+        event = GpusIdle(
+            service=row.name,
+            deployment_id=row.deployment_id,
+            machine=str(row.node),
+            gpu_indexes=tuple(gpu.get("index", 0) for gpu in gpu_samples[-1][1]),
+            idle_s=NUMBERS.gpu_idle_s,
+            ends_in_s=hours * 3_600 or None,
         )
-        _record_notice(row, f"{text}. {advice}", end_after_h=hours)
+        _record_notice(row, event, end_after_h=hours)
     return ""
 
 
@@ -78,7 +80,7 @@ def _find_last_notice(row: Allocation) -> IdleGpuNotice | None:
     return IdleGpuNotice(event.at, bool(data.get("in_use")), float(data.get("end_after_h") or 0))
 
 
-def _record_notice(row: Allocation, text: str, **data: float) -> None:
+def _record_notice(row: Allocation, event: Statement, **data: float) -> None:
     news = News.LIMIT if data.get("end_after_h") else None
-    record_timeline_event(row.deployment, EventKind.NOTICE, text, allocation=row, news=news, idle_gpus=data)
+    record_timeline_event(row.deployment, EventKind.NOTICE, event, allocation=row, news=news, idle_gpus=data)
     broadcast_deployment_change(row.deployment, [row.node_id])

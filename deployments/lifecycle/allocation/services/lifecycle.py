@@ -81,6 +81,7 @@ def write_off_allocations(rows: QuerySet[Allocation], cause: Cause, detail: str,
         detail=detail[:1000],
         ended_at=now,
         progress="",
+        progress_kind=None,
         desired_attempt=0,
         restart_at=None,
     )

@@ -22,11 +22,14 @@ from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttem
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import MACHINE_CAUSES, Cause, describe_cause
+from deployments.rules.progress import ProgressKind
 from deployments.rules.states import Desired
 from deployments.services.stop import request_deployment_failure
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.graph import list_allocations_in_stable_order
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.attempts import RestartScheduled, RestartsExhausted, RestartsWithOther
+from deployments.statements.failures import build_end_cause
 
 Status = Allocation.Status
 
@@ -123,24 +126,18 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
     reason = describe_cause(cause, detail)
     row.early_ends += has_ended_early(row, cause, now)
     schedule_next_attempt(row, reason, now, pause_s=decision.pause_s, scope=decision.scope)
-    soon = f"will restart in {decision.pause_s:g} s" if decision.pause_s else "restarts at once"
-    record_timeline_event(
-        deployment,
-        EventKind.RECOVERY,
-        f"{row} {soon}: {reason}",
-        allocation=row,
-        cause=cause,
-    )
+    event = RestartScheduled(row.name, decision.pause_s, build_end_cause(cause, detail))
+    record_timeline_event(deployment, EventKind.RECOVERY, event, allocation=row, cause=cause)
     for name in reversed(decision.names):
         other = rows[name]
         if name != row.name and other.status == Status.RUNNING and not other.stopping:
             record_timeline_event(
                 deployment,
                 EventKind.RECOVERY,
-                f"{other} restarts together with {row}: {describe_cause(cause)}",
+                RestartsWithOther(other.name, row.name, build_end_cause(cause)),
                 allocation=other,
             )
-            request_attempt_restart(other, f"with {row}: {describe_cause(cause)}")
+            request_attempt_restart(other, f"with {row.name}: {describe_cause(cause)}")
     return True
 
 
@@ -177,6 +174,7 @@ def schedule_next_attempt(
         up_at=None,
         early_ends=row.early_ends,
         progress=f"restarting: {reason}"[:120],
+        progress_kind=ProgressKind.WORKING,
     )
     create_attempt_rows([row], reason, scope)
     wake_nodes([(row.node_id, row.deployment_id)])
@@ -194,7 +192,7 @@ def wake_restarting_group(deployment_id: str) -> None:
 def _handle_exhausted_restarts(
     deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str
 ) -> None:
-    text = f"{row} failed too often, most recently: {describe_cause(cause)}"
-    record_timeline_event(deployment, EventKind.RECOVERY, text, allocation=row, cause=cause)
+    event = RestartsExhausted(row.name, build_end_cause(cause))
+    record_timeline_event(deployment, EventKind.RECOVERY, event, allocation=row, cause=cause)
     if ensemble.escalation_strategy == "teardown" and row.current and deployment.update_id is None:
-        request_deployment_failure(deployment, text)
+        request_deployment_failure(deployment, str(event))

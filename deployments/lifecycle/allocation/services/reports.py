@@ -12,6 +12,7 @@ from django.db import transaction
 from django.db.models import Case, F, Value, When
 from django.utils import timezone
 
+from capabilities.rules.statements import Statement
 from deployments.billing.cost.services.meter import start_metering, stop_metering
 from deployments.lifecycle.allocation.rules.assignments import (
     EndedReport,
@@ -36,9 +37,6 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.failures import (
     MACHINE_CAUSES,
     Cause,
-    describe_allocation_failure,
-    describe_cause,
-    format_failure_streak,
 )
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
@@ -49,6 +47,17 @@ from deployments.services.timeline import (
     retract_start_events,
 )
 from deployments.spec.ensemble.model import AllocationType
+from deployments.statements.attempts import (
+    AttemptFailed,
+    Overtaken,
+    ServiceExited,
+    ServiceFinished,
+    ServiceKilled,
+    ServicePrepared,
+    ServiceStarted,
+    ServiceStopped,
+)
+from deployments.statements.failures import build_end_cause
 from node.machine.services.ledger import allocate_reservations, release_reservations
 
 ReportT = TypeVar("ReportT", bound=InstanceReport)
@@ -68,11 +77,11 @@ DESIRED_AFTER_END: Final = Case(
 
 @dataclass(frozen=True, slots=True)
 class EndVerdict:
-    """The result of an end for an instance: its status, its cause, and a sentence for the timeline."""
+    """The result of an end for an instance: its status, its cause, and the event for the timeline."""
 
     status: Status
     cause: Cause
-    text: str
+    event: Statement
 
 
 def store_instance_reports(reports: Sequence[InstanceReport]) -> list[ReportReceipt]:
@@ -87,7 +96,9 @@ def store_instance_reports(reports: Sequence[InstanceReport]) -> list[ReportRece
             return [(rows[report.key], report) for report in fitting if isinstance(report, kind)]
 
         for row, progress in select_reports(ProgressReport):
-            Allocation.objects.filter(pk=row.pk).update(progress=progress.text[:120])
+            Allocation.objects.filter(pk=row.pk).update(
+                progress=progress.text[:120], progress_kind=progress.kind
+            )
         for row, prepared in select_reports(PreparedReport):
             _store_prepared(row, prepared, now)
         refusals = _store_starts(select_reports(StartedReport), now)
@@ -125,7 +136,7 @@ def _lock_reported_instances(reports: Sequence[InstanceReport]) -> dict[str, All
     )
     deployments = {row.pk: row for row in locked.filter(pk__in={report.deployment_id for report in reports})}
     unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
-    rows = unended.in_bulk({report.key for report in reports})
+    rows = unended.select_related("node").in_bulk({report.key for report in reports})
     for row in rows.values():
         row.deployment = deployments[row.deployment_id]
     return rows
@@ -144,11 +155,13 @@ def _store_prepared(row: Allocation, report: PreparedReport, now: datetime) -> N
     Allocation.objects.filter(pk=row.pk).update(
         prepared_at=now,
         progress="",
+        progress_kind=None,
         predecessor_ports=predecessor_ports,
         blocked_by=row.blocked_by,
         blocked_reason=row.blocked_reason,
     )
-    record_timeline_event(row.deployment, EventKind.ALLOCATION, f"{row} is prepared", allocation=row)
+    event = ServicePrepared(row.name, row.node.name)
+    record_timeline_event(row.deployment, EventKind.ALLOCATION, event, allocation=row)
 
 
 def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datetime) -> dict[str, str]:
@@ -169,6 +182,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             exposed=" ".join(map(str, sorted(report.exposed)[:EXPOSED_MAX])),
             started_at=report.at,
             progress="",
+            progress_kind=None,
             reason="",
             detail="",
             restart_at=None,
@@ -181,9 +195,9 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
         AllocationAttempt.objects.filter(allocation=row.pk, ended_at=None).update(started_at=report.at)
         if row.deployment.site:
             start_metering(row, report.at, now)
-        text = f"{row} started{format_failure_streak(row.early_ends)}"
+        event = ServiceStarted(row.name, row.node.name, failures=row.early_ends)
         record_timeline_event(
-            row.deployment, EventKind.ALLOCATION, text, allocation=row, status=Status.RUNNING
+            row.deployment, EventKind.ALLOCATION, event, allocation=row, status=Status.RUNNING
         )
         if row.restarting:
             wake_restarting_group(row.deployment_id)
@@ -206,7 +220,9 @@ def _store_ends(ends: Sequence[tuple[Allocation, EndedReport]], now: datetime) -
         alike[verdict.status, verdict.cause, ending.detail, ending.exit_code].append(row.pk)
     for (status, cause, detail, exit_code), keys in alike.items():
         end = {"detail": detail, "exit_code": exit_code, "ended_at": now}
-        Allocation.objects.filter(pk__in=keys).update(status=status, reason=cause, progress="", **end)
+        Allocation.objects.filter(pk__in=keys).update(
+            status=status, reason=cause, progress="", progress_kind=None, **end
+        )
         AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None).update(cause=cause, **end)
     final = [
         row for row, ending, verdict in judged if not _record_end_and_try_restart(row, ending, verdict, now)
@@ -230,7 +246,7 @@ def _record_end_and_try_restart(
     record_timeline_event(
         row.deployment,
         EventKind.ALLOCATION,
-        verdict.text,
+        verdict.event,
         allocation=row,
         news=News.CRASH if has_failed else None,
         status=verdict.status,
@@ -247,31 +263,29 @@ def _record_end_and_try_restart(
 
 def _judge_end(row: Allocation, ending: ExecutionEnd) -> EndVerdict:
     """Judge an end. A service that exits by itself has failed, unless its restart policy accepts exit code 0."""
+    service, machine = row.name, row.node.name
     is_task = row.type == AllocationType.TASK
     if ending.cause == Cause.COMPLETED and is_task and row.restarting:
-        return EndVerdict(
-            Status.COMPLETED, Cause.COMPLETED, f"{row} completed before its group was restarted"
-        )
+        finished = ServiceFinished(service, machine, before=Overtaken.GROUP_RESTART)
+        return EndVerdict(Status.COMPLETED, Cause.COMPLETED, finished)
     if ending.cause == Cause.COMPLETED and is_task and (row.desired == Desired.RETIRE or row.paused):
-        return EndVerdict(Status.COMPLETED, Cause.COMPLETED, f"{row} completed before it was stopped")
+        finished = ServiceFinished(service, machine, before=Overtaken.STOP)
+        return EndVerdict(Status.COMPLETED, Cause.COMPLETED, finished)
     would_continue = row.desired == Desired.RUN and (row.stopping or ending.cause in MACHINE_CAUSES)
     if row.resume and row.held_bytes and would_continue:
         # Another attempt would replace the container that has the only complete results.
-        cause = Cause.RESULTS_INCOMPLETE
-        return EndVerdict(Status.FAILED, cause, describe_allocation_failure(row, cause, ending.detail))
+        end = build_end_cause(Cause.RESULTS_INCOMPLETE, ending.detail, ending.exit_code)
+        return EndVerdict(Status.FAILED, Cause.RESULTS_INCOMPLETE, AttemptFailed(service, machine, end))
+    end = build_end_cause(ending.cause, ending.detail, ending.exit_code)
     if row.stopping and ending.cause == Cause.KILLED:
-        return EndVerdict(
-            Status.TERMINATED, Cause.KILLED, f"{row} was {describe_cause(ending.cause, ending.detail)}"
-        )
+        return EndVerdict(Status.TERMINATED, Cause.KILLED, ServiceKilled(service, machine, end))
     if row.stopping and (ending.cause in CLEAN_STOP_CAUSES or row.status == Status.PENDING):
-        return EndVerdict(Status.TERMINATED, Cause.STOPPED, f"{row} stopped")
+        return EndVerdict(Status.TERMINATED, Cause.STOPPED, ServiceStopped(service, machine))
     if ending.cause != Cause.COMPLETED:
-        return EndVerdict(
-            Status.FAILED, ending.cause, describe_allocation_failure(row, ending.cause, ending.detail)
-        )
+        return EndVerdict(Status.FAILED, ending.cause, AttemptFailed(service, machine, end))
     if is_task or row.parsed_spec.may_complete:
-        return EndVerdict(Status.COMPLETED, Cause.COMPLETED, f"{row} completed")
-    return EndVerdict(Status.FAILED, Cause.EXITED, f"{row} exited by itself, but it is a service")
+        return EndVerdict(Status.COMPLETED, Cause.COMPLETED, ServiceFinished(service, machine))
+    return EndVerdict(Status.FAILED, Cause.EXITED, ServiceExited(service, machine))
 
 
 def _mark_unreconciled(deployments: Sequence[Deployment]) -> None:

@@ -19,6 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import MACHINE_CAUSES, describe_allocation_failure, describe_cause
+from deployments.rules.progress import ProgressKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import broadcast_deployment_change
 from deployments.spec.ensemble.model import AllocationType
@@ -57,7 +58,7 @@ def mark_allocations_up(
         if deployment is None:
             return False
         rows = list_up_candidates(node_id, now).filter(deployment=deployment, execution_id__in=executions)
-        if not rows.update(up_at=now, early_ends=0, predecessor_ports=None, progress=""):
+        if not rows.update(up_at=now, early_ends=0, predecessor_ports=None, progress="", progress_kind=None):
             return False
         broadcast_deployment_change(deployment, [node_id])
     return True
@@ -67,7 +68,7 @@ def record_not_up_reason(row: Allocation, reason: str) -> None:
     """Tell people what a running instance still lacks."""
     text = reason[:120]
     attempt = Allocation.objects.filter(pk=row.pk, attempt=row.attempt, status=Status.RUNNING, up_at=None)
-    if row.progress != text and attempt.update(progress=text):
+    if row.progress != text and attempt.update(progress=text, progress_kind=ProgressKind.WORKING):
         broadcast_deployment_change(row.deployment, [row.node_id])
 
 

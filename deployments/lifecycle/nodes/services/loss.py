@@ -24,6 +24,7 @@ from deployments.rules.events import EventKind
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.services.unconfirmed_ends import confirm_ends_on_node
+from deployments.statements.availability import ServicesReachable, ServicesUnreachable
 from node.models import Node
 from node.wake import enqueue_on_commit
 from node.workers.downtime import record_downtime
@@ -58,21 +59,19 @@ def handle_node_heartbeat(node: Node, now: datetime, *, starting: bool = False) 
 
 def record_node_lost(node: Node) -> None:
     """Note on the timelines of a node's deployments that it is lost; it may belong to another site."""
-    _record_on_timelines(node, f"{node.name} is lost, so it is unknown whether this still runs")
+    _record_on_timelines(node, ServicesUnreachable)
 
 
 def record_node_return(node: Node) -> None:
     """Note on the timelines of a node's deployments that it is back."""
-    _record_on_timelines(node, f"{node.name} is back")
+    _record_on_timelines(node, ServicesReachable)
 
 
-def _record_on_timelines(node: Node, text: str) -> None:
+def _record_on_timelines(node: Node, event_type: type[ServicesUnreachable | ServicesReachable]) -> None:
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
     for deployment in Deployment.objects.filter(pk__in=running.values("deployment")):
-        names = ", ".join(
-            str(row) for row in running.filter(deployment=deployment).only("ensemble_node", "name")
-        )
-        record_timeline_event(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
+        services = tuple(running.filter(deployment=deployment).values_list("name", flat=True))
+        record_timeline_event(deployment, EventKind.NOTICE, event_type(node.name, services), node=node.name)
         broadcast_deployment_change(deployment, [node.pk])
     wake_deployments_on_node(node)
 

@@ -12,12 +12,19 @@ from datetime import datetime
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q
 
+from capabilities.rules.statements import Statement
 from deployments.models import Allocation, Contract, Deployment
 from deployments.remote.lending.pauses import find_evictions
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import AllocationType
+from deployments.statements.availability import (
+    ContractEnding,
+    EvictionAnnounced,
+    GuestHoursEnding,
+    MachineDraining,
+)
 from node.capability.rules.preferences import GUEST_HOURS, find_next_closing
 from node.models import Node
 
@@ -27,7 +34,7 @@ class EvictionNotice:
     """Which instances have to leave a node, why, and until when; without a time they may stay until they have moved."""
 
     whom: Q
-    text: str
+    cause: Statement
     ends_at: datetime | None
 
 
@@ -35,28 +42,23 @@ def _list_active_notices(node: Node, now: datetime) -> list[EvictionNotice]:
     """Return the notices that hold now, the earliest end first."""
     notices = []
     if node.drain_moves_services:
-        until = f" until {node.drain_deadline:%a %H:%M %Z}" if node.drain_deadline else ""
         whom = Q() if node.drain_deadline else Q(type=AllocationType.SERVICE)
         notices.append(
-            EvictionNotice(
-                whom, f"{node.name} is being drained, and its work has to leave{until}", node.drain_deadline
-            )
+            EvictionNotice(whom, MachineDraining(node.name, node.drain_deadline), node.drain_deadline)
         )
     setting = node.preferences.get(GUEST_HOURS)
     ends_at = find_next_closing(setting, now) if setting else None
     if ends_at is not None and (ends_at - now).total_seconds() <= setting["notice_s"]:
-        when = f"from {ends_at:%a %H:%M %Z}" if ends_at > now else "now"
-        notices.append(
-            EvictionNotice(
-                ~Q(owner__did__in=setting["own"]), f"{node.name} is for its owners {when}", ends_at
-            )
-        )
+        closing = GuestHoursEnding(node.name)
+        if ends_at > now:
+            closing = GuestHoursEnding(node.name, ends_at, ends_at.tzname() or "")
+        notices.append(EvictionNotice(~Q(owner__did__in=setting["own"]), closing, ends_at))
     live = Allocation.objects.filter(contract=OuterRef("pk"), node=node).exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
     for contract in Contract.objects.filter(Exists(live), leave_at__lte=now).defer("document"):
-        text = f"{contract} ends on {contract.ends_at:%a %H:%M %Z}"
-        notices.append(EvictionNotice(Q(contract=contract), text, contract.ends_at))
+        ending = ContractEnding(str(contract), contract.ends_at)
+        notices.append(EvictionNotice(Q(contract=contract), ending, contract.ends_at))
     return sorted(notices, key=lambda notice: (notice.ends_at is None, notice.ends_at))
 
 
@@ -74,7 +76,7 @@ def sync_eviction_notices(node: Node, now: datetime) -> set[str]:
     ).values_list("pk", "deployment", "leave_reason"):
         if active_notice := by_instance.get(key):
             due.add(deployment_id)
-        if stored_text != (active_notice.text if active_notice else ""):
+        if stored_text != (str(active_notice.cause) if active_notice else ""):
             _store_notice(deployment_id, key, node, active_notice, now)
     return due
 
@@ -86,14 +88,14 @@ def _store_notice(
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).first()
         if deployment is None:
             return
-        Allocation.objects.filter(pk=key).update(leave_reason=notice.text if notice else "")
+        Allocation.objects.filter(pk=key).update(leave_reason=str(notice.cause) if notice else "")
         if notice and notice.ends_at and notice.ends_at > now:
             until = notice.ends_at.isoformat()
             if not deployment.events.filter(
                 kind=EventKind.NOTICE, data__until=until, data__node=node.name
             ).exists():
-                text = f"{notice.text}: save until then; it goes on elsewhere or later"
+                event = EvictionAnnounced(node.name, notice.cause)
                 record_timeline_event(
-                    deployment, EventKind.NOTICE, text, news=News.EVICTED, until=until, node=node.name
+                    deployment, EventKind.NOTICE, event, news=News.EVICTED, until=until, node=node.name
                 )
         broadcast_deployment_change(deployment)

@@ -23,6 +23,9 @@ from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE_TASK, request_deployment_failure
 from deployments.services.timeline import record_timeline_event
 from deployments.services.unconfirmed_ends import confirm_ends_on_node
+from deployments.statements.absences import OwnMachineGivenUp
+from deployments.statements.availability import StoppedWithMachine
+from deployments.statements.service_notices import ServiceNotice
 from node.actors.registry import Call
 from node.hosts.selectors import get_leader_node
 from node.hosts.services import remove_host
@@ -76,26 +79,26 @@ def remove_worker_node(call: Call, *, force: bool) -> int:
 
 def _end_allocation(row: Allocation, call: Call, *, fails: bool) -> None:
     """End an allocation with its deployment, or else as after the loss of its node, so that it gets another one."""
-    reason, rows = f"its node {call.node.name} was given up", Allocation.objects.filter(pk=row.pk)
+    reason, rows = OwnMachineGivenUp(call.node.name), Allocation.objects.filter(pk=row.pk)
     with transaction.atomic():
         # The engine may be stopping this deployment already, and it locks a deployment before its allocations.
         Deployment.objects.select_for_update(no_key=True).filter(pk=row.deployment_id).exists()
         if fails:
-            request_deployment_failure(row.deployment, reason)
+            request_deployment_failure(row.deployment, str(reason))
             record_timeline_event(
-                row.deployment, EventKind.SHUTDOWN, f"shutdown because {reason}", actor=call.invoker.did
+                row.deployment, EventKind.SHUTDOWN, StoppedWithMachine(call.node.name), actor=call.invoker.did
             )
             row.desired = states.Desired.RETIRE
             rows.update(desired=row.desired)
-            record_allocation_end(row, ExecutionEnd(Cause.GONE, reason))
+            record_allocation_end(row, ExecutionEnd(Cause.GONE, str(reason)))
         else:
             # This lets the sweep make up for a wake-up that gets lost.
             Deployment.objects.filter(pk=row.deployment_id).update(unreconciled=True)
-            write_off_allocations(rows, Cause.NODE_LOST, reason, call.now)
+            write_off_allocations(rows, Cause.NODE_LOST, str(reason), call.now)
             record_timeline_event(
                 row.deployment,
                 EventKind.RECOVERY,
-                f"{row}: {reason}",
+                ServiceNotice(row.name, reason),
                 actor=call.invoker.did,
                 cause=Cause.NODE_LOST,
             )

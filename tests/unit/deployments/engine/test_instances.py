@@ -207,4 +207,14 @@ def test_timeline_does_not_count_a_failed_start_as_started(others: list[str], ha
     factories.report_ended(deployment.allocations.get(name="broken"), "start_failed", None)
     deployment_advance(deployment.pk)
     starts = deployment.events.filter(text__endswith=" started").values_list("text", flat=True)
-    assert list(starts) == [f"here.{name} started" for name in others]
+    assert list(starts) == [f"{name} started" for name in others]
+
+
+def test_start_event_has_the_own_name_of_the_service_and_its_machine() -> None:
+    node = factories.make_node()
+    ensemble = factories.make_ensemble({"worker": factories.make_allocation("service")})
+    deployment = factories.submit_ensemble(node, factories.make_owner(), ensemble)
+    deployment_advance(deployment.pk)
+    factories.started(deployment.allocations.get())
+    event = deployment.events.get(code="service_started")
+    assert (event.text, event.fields["machine"]) == ("worker started", node.name)

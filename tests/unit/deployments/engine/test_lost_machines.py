@@ -47,7 +47,7 @@ def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(
     assert list_lost_node_deployments(timezone.now()) == []
     timeline = list(deployment.events.values_list("text", flat=True))
     assert "placing here again" in timeline
-    assert timeline.count("here.one started") == 2
+    assert timeline.count("one started") == 2
 
 
 @pytest.mark.parametrize("node", [{"failure_recovery": "stay_down"}, {"peer": "it"}])

@@ -279,9 +279,7 @@ def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
     assert [warning.message for warning in list_placement_warnings(deployment)] == [warning.message]
     lose_for_good(three[1])
     run_until_settled(deployment)
-    left = (
-        f"the volume rows stays behind on {three[1].name}; on {three[2].name}, here begins with an empty one"
-    )
+    left = f"the volume rows stays behind on {three[1].name}; on {three[2].name}, the workload begins with an empty one"
     assert left in timeline(deployment)
 
 

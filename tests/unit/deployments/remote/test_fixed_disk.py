@@ -28,4 +28,4 @@ def test_earlier_provider_gets_a_fixed_disk_and_the_owner_is_warned(
     step_parts(deployment)
     disk = there.committed["Ensemble"]["V1"]["allocations"]["one"]["resources"]["disk"]
     assert disk == {"size": 1 << 30} | ({} if is_fixed else {"limit": "free"})
-    assert deployment.events.filter(text__contains=WARNING, data__code="fixed_disk").count() == is_fixed
+    assert deployment.events.filter(text__contains=WARNING, code="site_limits_disk").count() == is_fixed

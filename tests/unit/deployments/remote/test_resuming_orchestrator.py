@@ -213,7 +213,7 @@ def test_start_resumes_from_results_unless_the_job_finished_or_its_program_faile
 def test_older_lender_gets_no_new_fields_and_the_timeline_says_what_is_lost(here, there):
     deployment = run_job(here, there)
     assert not {"Resume", "Continues"} & last_request(there, deployment).keys()
-    assert "After a shutdown or a stop" in deployment.events.get(data__code="older_provider").text
+    assert "After a shutdown or a stop" in deployment.events.get(code="site_discards_results").text
 
 
 @pytest.mark.parametrize(

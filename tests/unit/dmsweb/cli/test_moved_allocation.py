@@ -148,8 +148,8 @@ def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved:
         lines = moved.get("/events/", allocation=key, ordering="id")["items"]
         return [line["text"] for line in lines if "started" in line["text"]]
 
-    assert starts(moved.id) == ["here.web started", "here.web started"]
-    assert starts(f"{moved.id}~1") == ["here.web started"]
+    assert starts(moved.id) == ["web started", "web started"]
+    assert starts(f"{moved.id}~1") == ["web started"]
 
 
 def test_lists_have_replaced_instances_only_on_request(moved: MovedDeployment) -> None:

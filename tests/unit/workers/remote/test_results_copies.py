@@ -31,6 +31,7 @@ from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.grants import grant_ensemble_access
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, LINK, BundleEntry
 from deployments.spec.formats.results import AttemptResults
+from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.files import results_copies as copy_services
 from deployments.storage.files.messages import SnapshotResponse
 from deployments.storage.files.services import get_upload_store, list_file_digests_in_use, record_results
@@ -139,7 +140,7 @@ def read_copies(job, name: str = "weights") -> list[bytes | None]:
 
 
 def list_reports(job) -> list[str]:
-    return [event.data["reason"] for event in job.row.events.filter(data__code=copy_services.COPY_FAILED)]
+    return [event.statement.refusal for event in job.row.events.filter(code=ResultsCopyFailed.code)]
 
 
 def test_only_changed_chunks_are_sent_and_two_copies_are_kept(job):

@@ -126,7 +126,7 @@ def test_only_consecutive_failures_kill_the_allocation() -> None:
     bench.engine.code = 0
     bench.turn(10)
     assert bench.row.health == "healthy"
-    assert DeploymentEvent.objects.filter(kind="health").last().text.startswith("here.a0 is healthy again")  # type: ignore[union-attr]
+    assert DeploymentEvent.objects.filter(kind="health").last().text.startswith("a0 is healthy again")  # type: ignore[union-attr]
 
 
 def test_kept_allocation_stays_unhealthy_until_a_check_passes() -> None:

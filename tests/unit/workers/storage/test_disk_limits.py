@@ -71,7 +71,7 @@ def test_each_disk_usage_threshold_is_warned_once(row: Allocation, monkeypatch: 
         assert looked(row, monkeypatch, own).killed == ""
     first, second = warnings()
     assert "has used 829.43 MiB of the 1 GiB" in first and "the folder /var/log of its own disk" in first
-    assert "983.03 MiB" in second and "raise allocations.app.resources.disk.size" in second
+    assert "983.03 MiB" in second and "give app more disk" in second
 
 
 def test_disk_limit_failure_names_the_full_volume(row: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -79,7 +79,14 @@ class Volume:
             if next(counted) == steps:
                 raise Interrupted
 
-        merge_bundle_into_volume(self.path, self.store, digest, USER, report=self.told.append, alive=alive)
+        merge_bundle_into_volume(
+            self.path,
+            self.store,
+            digest,
+            USER,
+            report=lambda conflict: self.told.append(str(conflict)),
+            alive=alive,
+        )
         return read(self.path)
 
 

@@ -23,6 +23,7 @@ from capabilities.services import ensure_peer_identity
 from deployments.models import Allocation, Job
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
+from deployments.rules.progress import Progress, ProgressKind
 from deployments.storage.files import site_downloads
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.files.views import build_results_response
@@ -142,7 +143,10 @@ def test_lender_that_cannot_reach_the_borrower_reports_it_and_then_continues(lin
     verify = partial(link.target.verify, link.digest)
     fetch_bundle_and_run(link.target, link.digest, link.source, verify, report=progress.append)
     reason = f"{get_own_site_name()} cannot reach there. Run ./dms doctor on there"
-    assert progress[:3] == [*[f"waits: cannot fetch its files: {reason}"] * 2, "fetching files"]
+    assert progress[:3] == [
+        *[Progress(f"waits: cannot fetch its files: {reason}", ProgressKind.BLOCKED)] * 2,
+        "fetching files",
+    ]
     assert progress[-1] == "fetching files: 5 of 5 MiB"
 
 

@@ -15,8 +15,9 @@ from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Deployment
 from deployments.operations.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.backups import BackupWithoutDump
 from deployments.storage.backup.dumps import find_missing_dumps
 from deployments.storage.backup.selectors import VolumeWriter, list_volume_writers
 from node.models import Volume
@@ -64,7 +65,7 @@ def _dump_sleeper(deployment: Deployment, volumes: Sequence[Volume]) -> list[Vol
                 _run_command_when_ready(writer)
                 dumped.append(writer)
     except (FileOperationError, Refusal, OpenFailedError, ExecutorError) as error:
-        record_timeline_event(deployment, EventKind.NOTICE, f"a backup has got no dump: {error}")
+        record_timeline_event(deployment, EventKind.NOTICE, BackupWithoutDump(str(error)[:FIELD_MAX]))
     if resume_sleep(deployment.pk, unused_since=woken_at):
         _wait_until_stopped(deployment)  # files that are read during a shutdown may not fit together
     return dumped

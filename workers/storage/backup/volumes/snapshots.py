@@ -21,6 +21,7 @@ from deployments.models import VolumeBackup
 from deployments.rules.browsing import PAUSE
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.backups import PausedForBackup
 from deployments.storage.backup.dumps import (
     describe_missing_dump,
     find_fallback_volumes,
@@ -197,10 +198,7 @@ def _pause_writers(writers: Sequence[VolumeWriter], ends: EndpointGroup) -> Iter
     for writer, code in zip(writers, codes, strict=True):
         row, took_s = writer.allocation, time.monotonic() - started_at
         record_timeline_event(
-            row.deployment,
-            EventKind.EXEC,
-            f"{row} was paused for a backup for {took_s:.1f} s",
-            allocation=row,
+            row.deployment, EventKind.EXEC, PausedForBackup(row.name, took_s), allocation=row
         )
         if code != 0:
             text = (

@@ -89,7 +89,7 @@ def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None
     replace_gpu_samples(row, now, 0.0)
     assert check_idle_gpus(node, now) == check_idle_gpus(node, now) == []
     (first,) = notices()
-    assert "here.a holds GPU 0 and has not used it for 1 h" in first and "./dms stop" in first
+    assert "a holds GPU 0 and has not used it for 1 h" in first and "./dms stop" in first
 
     Node.objects.filter(pk=node.pk).update(preferences={"idle_gpus": 2.0})
     assert check_idle_gpus(node, now) == []
@@ -97,7 +97,7 @@ def test_idle_gpu_warns_then_applies_the_owners_rule_unless_used_again() -> None
     later = now + timedelta(hours=2, minutes=1)
     replace_gpu_samples(row, later, 50.0)
     assert check_idle_gpus(node, later) == []
-    assert notices()[-1] == "here.a uses its GPUs again"
+    assert notices()[-1] == "a uses its GPUs again"
 
     replace_gpu_samples(row, later, 0.0)
     assert check_idle_gpus(node, later) == []

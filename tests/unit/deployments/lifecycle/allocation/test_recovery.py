@@ -303,7 +303,7 @@ def test_exceeding_the_restart_limit_redeploys_all_unfinished_allocations() -> N
     assert not db.stopping
     factories.report_ended(web, "exit_code", 1)
     db.refresh_from_db()
-    assert (db.stopping, db.restart_why) == (True, "with here.web: exit code")
+    assert (db.stopping, db.restart_why) == (True, "with web: exit code")
     factories.report_ended(db, "stopped", None)
     pauses_over()
     for row in (db, web):

@@ -81,6 +81,6 @@ def test_file_conflict_is_recorded_on_the_timeline(beside: Beside) -> None:
     (beside.volume / "web.conf").write_text("its own")
     assert beside.start(beside.new)["web.conf.kept-1"] == "its own"
     assert beside.new.events.latest("pk").text == (
-        "node1.web: in '/config', this version and the service both changed 'web.conf'; "
+        "web: in '/config', this version and the service both changed 'web.conf'; "
         "the service's is now 'web.conf.kept-1'"
     )

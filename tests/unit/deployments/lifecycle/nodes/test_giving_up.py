@@ -78,7 +78,7 @@ def test_giving_up_a_machine_with_work_requires_force_and_lists_the_work(
     assert remove_node(host, root, Node=further.name, Force=True) == {"Node": further.name, "Allocations": 1}
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
-    assert deployment.reason == f"its node {further.name} was given up"
+    assert deployment.reason == f"its machine {further.name} was given up"
     assert not Reservation.objects.filter(node=further).exists()
     assert not Onboarding.objects.filter(node=further).exists()
     further.refresh_from_db()

@@ -19,6 +19,7 @@ from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.lifecycle.notice import events
 from deployments.models import Deployment, DeploymentEvent
 from deployments.services.stop import request_deployment_stop, stop_overdue_deployments
+from deployments.statements.service_notices import LargestDiskUse
 from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node, Notice
@@ -250,7 +251,9 @@ def test_repeated_attempts_to_leave_a_drained_node_send_one_notice(
 def test_approaching_disk_limit_sends_one_notice(site: LocalSite) -> None:
     allocation = start_job(site, make_single_ensemble()).allocations.get()
     for used in (50, 81, 96):
-        warn_near_disk_limit(allocation, used, 100, place=lambda: f"the folder /{notice_causes.SECRET}")
+        warn_near_disk_limit(
+            allocation, used, 100, place=lambda: LargestDiskUse(path=f"/{notice_causes.SECRET}")
+        )
     text = "one has written 80 % of the disk that it may use. At the limit it ends."
     assert list_notices() == [f"nearly_used: job has nearly filled its disk. {text}"]
 

@@ -271,7 +271,7 @@ def test_service_lacking_a_backup_waits_for_its_machine_and_notifies_once(lab: L
     step(row)
     step(row)
     assert (row.status, row.instances.count(), restores()) == (states.UPDATING, 1, [])
-    assert timeline(row).count(f"here waits for {lab.first.name}, which has its volumes: {why}") == 1
+    assert timeline(row).count(f"the workload waits for {lab.first.name}, which has its volumes: {why}") == 1
     assert Notice.objects.filter(title__endswith="waits for its lost machine").count() == 1
     back(lab.first)
     step(row)

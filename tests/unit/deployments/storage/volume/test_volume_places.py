@@ -28,7 +28,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.lost_nodes import backdate_loss
 from tests.support.runner import start_allocation
 from workers.storage.volume.folders import prepare_named_volume
-from workers.storage.volume.services import describe_missing_volume_wait
+from workers.storage.volume.services import find_missing_volume
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
@@ -155,8 +155,8 @@ def test_volume_on_a_pinned_other_node_is_reported_as_new(three: tuple[Node, Nod
         True
     ]
     assert notices(deployed(three[0], owner, database(peer=three[1].peer_id))) == [
-        f"volume data is new on the node that `peer` names; the one on {three[2].name} stays there",
-        f"the volume data stays behind on {three[2].name}; on {three[1].name}, here begins with an empty one",
+        f"volume data is new on the machine that `peer` names; the one on {three[2].name} stays there",
+        f"the volume data stays behind on {three[2].name}; on {three[1].name}, the workload begins with an empty one",
     ]
 
 
@@ -263,7 +263,7 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
     assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
     assert not folder.exists()
     folder.mkdir()
-    assert not describe_missing_volume_wait(allocation) and Volume.objects.get().missing_at is None
+    assert not find_missing_volume(allocation) and Volume.objects.get().missing_at is None
 
 
 def test_the_node_with_the_volumes_must_be_where_the_ensemble_wants_it(

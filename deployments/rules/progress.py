@@ -1,0 +1,51 @@
+"""The progress of an instance before its start or its end: a text for people, and a kind for programs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from capabilities.rules import legacy_text
+
+
+class ProgressKind(StrEnum):
+    """The meaning of a progress text for those who wait."""
+
+    WORKING = "working"
+    BUILDING = "building"  # its image is being built, so its log has output already
+    BLOCKED = "blocked"  # there is an obstacle that more time alone may not remove
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """A progress text with its kind. Those who report ordinary work may give only the text."""
+
+    text: str = ""
+    kind: ProgressKind = ProgressKind.WORKING
+
+    def __str__(self) -> str:
+        return self.text
+
+
+NO_PROGRESS: Final = Progress()
+
+
+def build_image_progress(step: str = "") -> Progress:
+    """Return the progress of an image's build, in the words that releases before 0.6 recognise."""
+    prefix = legacy_text.BUILD_PROGRESS_PREFIX
+    return Progress(f"{prefix}: {step}" if step else prefix, ProgressKind.BUILDING)
+
+
+def build_blocked_progress(obstacle: str) -> Progress:
+    """Return the progress of a start that cannot go on."""
+    return Progress(f"{legacy_text.BLOCKED_PROGRESS_PREFIX}{obstacle}", ProgressKind.BLOCKED)
+
+
+def resolve_progress_kind(kind: str | None, text: str) -> ProgressKind:
+    """Return the kind of a stored or received progress. Releases before 0.6 store and send only its text."""
+    if kind:
+        return next((known for known in ProgressKind if known == kind), ProgressKind.WORKING)
+    if legacy_text.is_building_image(text):
+        return ProgressKind.BUILDING
+    return ProgressKind.BLOCKED if legacy_text.is_start_blocked(text) else ProgressKind.WORKING

@@ -1,0 +1,188 @@
+"""The events about machines and sites that go away, come back, or ask their work to leave."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from capabilities.rules.statements import Statement, statement
+from deployments.lifecycle.allocation.rules.results import describe_older_provider
+from deployments.rules.free_disk import FIXED_DISK_HINT, describe_fixed_disk
+from deployments.rules.states import Resume
+from deployments.statements.absences import OwnMachineGivenUp
+
+
+@statement("services_unreachable")
+class ServicesUnreachable(Statement):
+    """A machine with running services has stopped reporting."""
+
+    machine: str
+    services: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"{', '.join(self.services)}: {self.machine} is lost, so it is unknown whether this still runs"
+
+
+@statement("services_reachable")
+class ServicesReachable(Statement):
+    """A lost machine reports again."""
+
+    machine: str
+    services: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"{', '.join(self.services)}: {self.machine} is back"
+
+
+@statement("stopped_with_machine")
+class StoppedWithMachine(Statement):
+    """A deployment ends, because an operator has removed its lost machine."""
+
+    machine: str
+
+    def describe(self) -> str:
+        return f"stop because {OwnMachineGivenUp(self.machine)}"
+
+
+@statement("lending_site_shut_down")
+class LendingSiteShutDown(Statement):
+    """Another site has announced that it goes offline. `machines` are those of it that run the deployment."""
+
+    site: str
+    machines: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"{self.site} has shut down"
+
+
+@statement("lending_site_returned")
+class LendingSiteReturned(Statement):
+    """A site that was lost or shut down reports again. `machines` are those of it that ran the deployment."""
+
+    site: str
+    machines: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"{self.site} reports again"
+
+
+@statement("machine_draining")
+class MachineDraining(Statement):
+    """An operator empties a machine."""
+
+    machine: str
+    deadline: datetime | None
+
+    def describe(self) -> str:
+        until = f" until {self.deadline.astimezone(UTC):%a %H:%M} UTC" if self.deadline else ""
+        return f"{self.machine} is being drained, and its work has to leave{until}"
+
+
+@statement("guest_hours_ending")
+class GuestHoursEnding(Statement):
+    """A machine's hours for guests end at a time in its own `zone`. Without `ends_at`, they are over."""
+
+    machine: str
+    ends_at: datetime | None = None
+    zone: str = ""
+
+    def describe(self) -> str:
+        when = f"from {self.ends_at:%a %H:%M} {self.zone}" if self.ends_at else "now"
+        return f"{self.machine} is for its owners {when}"
+
+
+@statement("contract_ending")
+class ContractEnding(Statement):
+    """The contract under which a service runs is about to end."""
+
+    contract: str
+    ends_at: datetime
+
+    def describe(self) -> str:
+        return f"{self.contract} ends on {self.ends_at.astimezone(UTC):%a %H:%M} UTC"
+
+
+@statement("contract_ends_early")
+class ContractEndsEarly(Statement):
+    """A contract with another site has been terminated."""
+
+    contract: str
+    site: str
+    ends_at: datetime
+
+    def describe(self) -> str:
+        ends = f"{self.ends_at:%Y-%m-%d %H:%M} UTC"
+        return f"{self.contract} with {self.site} ends on {ends}: then its work moves or stops"
+
+
+@statement("eviction_announced")
+class EvictionAnnounced(Statement):
+    """Services have to leave a machine at the time that `cause` names."""
+
+    machine: str
+    cause: Statement
+
+    def describe(self) -> str:
+        return f"{self.cause}: save until then; it goes on elsewhere or later"
+
+
+@statement("offline_machine_left")
+class OfflineMachineLeft(Statement):
+    """A job continues elsewhere without waiting for its machine."""
+
+    service: str
+    machine: str
+
+    def describe(self) -> str:
+        return (
+            f"{self.service}: it continues from the last copy of its results, "
+            f"and may run twice until {self.machine} is reached"
+        )
+
+
+@statement("move_after_reached")
+class MoveAfterReached(Statement):
+    """A job's `move_after` is over. `refusal` is the message of what keeps it from moving."""
+
+    refusal: str = ""
+    refusal_code: str = ""
+
+    def describe(self) -> str:
+        overdue = "its machine has been offline for longer than its move_after"
+        return f"{overdue}, but it cannot move: {self.refusal}" if self.refusal else overdue
+
+
+@statement("site_discards_containers")
+class SiteDiscardsContainers(Statement):
+    """A site of an earlier release runs containers that should keep their files."""
+
+    site: str
+    needed_release: str
+    services: tuple[str, ...]
+
+    def describe(self) -> str:
+        return (
+            f"{self.site} runs a release before {self.needed_release}: "
+            f"a restart of {', '.join(self.services)} loses all files that are not in a named volume"
+        )
+
+
+@statement("site_limits_disk")
+class SiteLimitsDisk(Statement):
+    """A site of an earlier release limits a job to the disk that it reserves."""
+
+    site: str
+    size_bytes: int
+
+    def describe(self) -> str:
+        return f"{describe_fixed_disk(self.site, self.size_bytes)}; {FIXED_DISK_HINT}"
+
+
+@statement("site_discards_results")
+class SiteDiscardsResults(Statement):
+    """A site of an earlier release runs a job that should keep its results."""
+
+    site: str
+    resume: Resume | None
+
+    def describe(self) -> str:
+        return describe_older_provider(self.site, self.resume)

@@ -1,0 +1,87 @@
+"""The events of deployments that grow, shrink and sleep with their use."""
+
+from __future__ import annotations
+
+from capabilities.rules.statements import Statement, statement
+from node.pages.rules.formats import format_time_span
+
+
+@statement("replicas_changed")
+class ReplicasChanged(Statement):
+    """A service gets another number of replicas."""
+
+    service: str
+    before: int
+    after: int
+    cause: Statement
+
+    def describe(self) -> str:
+        change = "grows" if self.after > self.before else "shrinks"
+        return f"{self.service} {change} from {self.before} to {self.after}: {self.cause}"
+
+
+@statement("replicas_unneeded")
+class ReplicasUnneeded(Statement):
+    """Fewer replicas would have been enough for some time."""
+
+    duration_s: float
+
+    def describe(self) -> str:
+        return f"no more were needed for {format_time_span(self.duration_s)}"
+
+
+@statement("cpu_load_high")
+class CpuLoadHigh(Statement):
+    """The replicas use more of their cores than they should."""
+
+    load_percent: float
+    target_percent: int
+
+    def describe(self) -> str:
+        load = f"{self.load_percent:.0f} %"
+        return f"the load is {load} of one replica's cores, and each should use {self.target_percent} %"
+
+
+@statement("request_load_high")
+class RequestLoadHigh(Statement):
+    """The replicas have more open requests than they should."""
+
+    requests: float
+    target_requests: int
+
+    def describe(self) -> str:
+        return (
+            f"{self.requests:g} requests are in flight, and each replica should have {self.target_requests}"
+        )
+
+
+@statement("replicas_refused")
+class ReplicasRefused(Statement):
+    """A service may not grow. `refusal` is the message of the check that has failed."""
+
+    service: str
+    refusal: str
+
+    def describe(self) -> str:
+        return f"{self.service} cannot have all replicas that its load asks for: {self.refusal}"
+
+
+@statement("replica_cordoned")
+class ReplicaCordoned(Statement):
+    """A replica that is no longer needed still has open requests."""
+
+    replica: str
+
+    def describe(self) -> str:
+        return f"{self.replica} gets no new requests, and ends when it has answered its open ones"
+
+
+@statement("sleep_announced")
+class SleepAnnounced(Statement):
+    """An unused deployment is about to sleep for the first time."""
+
+    deployment: str
+    left_s: float
+
+    def describe(self) -> str:
+        return f"{self.deployment} sleeps in {format_time_span(self.left_s)}, unless somebody uses it"

@@ -1,0 +1,90 @@
+"""The events of a deployment's private network."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from enum import StrEnum
+
+from capabilities.rules.statements import Statement, statement
+
+
+class DisconnectCause(StrEnum):
+    """Why a computer leaves a private network."""
+
+    REQUESTED = "requested"
+    DEPLOYMENT_ENDED = "deployment_ended"
+    EXPIRED = "expired"
+    RIGHT_LOST = "right_lost"
+
+
+@statement("computer_connected")
+class ComputerConnected(Statement):
+    """A person's computer has joined the private network."""
+
+    computer: str
+    actor: str
+
+    def describe(self) -> str:
+        return f"{self.actor} connected the computer {self.computer} to the private network"
+
+
+@statement("computer_disconnected")
+class ComputerDisconnected(Statement):
+    """A person's computer has left the private network. Only a request has an `actor`."""
+
+    computer: str
+    person: str
+    cause: DisconnectCause
+    actor: str = ""
+
+    def describe(self) -> str:
+        reasons = {
+            DisconnectCause.REQUESTED: f"{self.actor} asked for it",
+            DisconnectCause.DEPLOYMENT_ENDED: "the deployment has ended",
+            DisconnectCause.EXPIRED: "its time is over",
+            DisconnectCause.RIGHT_LOST: f"{self.person} may no longer use the deployment",
+        }
+        return f"the computer {self.computer} of {self.person} is disconnected: {reasons[self.cause]}"
+
+
+@statement("outside_private_network")
+class OutsidePrivateNetwork(Statement):
+    """A machine cannot join the private network. `problem` is the message of the check that has failed."""
+
+    problem: str
+
+    def describe(self) -> str:
+        return f"not in the private network: {self.problem}"
+
+
+@statement("private_network_incomplete")
+class PrivateNetworkIncomplete(Statement):
+    """Services no longer wait for the missing part of the private network, which `problem` names."""
+
+    problem: str
+
+    def describe(self) -> str:
+        return f"starting without the whole private network: {self.problem}"
+
+
+@statement("network_link_lost")
+class NetworkLinkLost(Statement):
+    """Two members of the private network have not reached each other for some time."""
+
+    left: str
+    right: str
+    since: datetime
+
+    def describe(self) -> str:
+        return f"no way between {self.left} and {self.right} since {self.since:%H:%M:%S} UTC"
+
+
+@statement("network_link_restored")
+class NetworkLinkRestored(Statement):
+    """Two members of the private network reach each other again."""
+
+    left: str
+    right: str
+
+    def describe(self) -> str:
+        return f"{self.left} and {self.right} reach each other again"
