@@ -348,6 +348,8 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
     deployment_id = serializers.CharField(read_only=True)
     allocation_id = AllocationId(allow_null=True)
 
+    shapes: ClassVar = {"fields": dict[str, Any] | None}
+
     class Meta:
         model = DeploymentEvent
         fields = (

@@ -232,6 +232,8 @@ class NodeEventSerializer(serializers.ModelSerializer[NodeEvent]):
 
     node = serializers.CharField(source="node.name", read_only=True)
 
+    shapes: ClassVar = {"fields": dict[str, Any] | None}
+
     class Meta:
         model = NodeEvent
         fields = ("id", "at", "node", "actor", "kind", "text", "code", "fields", "data")

@@ -112,6 +112,8 @@ class PeerEventSerializer(serializers.ModelSerializer[PeerEvent]):
 
     peer = serializers.CharField(source="peer.did", read_only=True)
 
+    shapes: ClassVar = {"fields": dict[str, Any] | None}
+
     class Meta:
         model = PeerEvent
         fields = ("id", "peer", "at", "kind", "rtt_ms", "text", "code", "fields")

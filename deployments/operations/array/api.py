@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
@@ -34,6 +34,8 @@ class ArraySerializer(serializers.ModelSerializer[Array]):
     )
     state = StateField("shown")
     waiting = serializers.IntegerField(read_only=True)
+
+    shapes: ClassVar = {"reason_fields": dict[str, Any] | None}
 
     class Meta:
         model = Array

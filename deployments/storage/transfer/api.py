@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
@@ -18,6 +18,8 @@ class TransferSerializer(serializers.ModelSerializer[Transfer]):
 
     owner = serializers.CharField(source="owner.did", read_only=True)
     target = serializers.CharField(source="target.name", read_only=True)
+
+    shapes: ClassVar = {"reason_fields": dict[str, Any] | None}
 
     class Meta:
         model = Transfer
