@@ -87,9 +87,9 @@ def node_named(text: str) -> Node:
         names = ", ".join(Node.objects.order_by("name").values_list("name", flat=True)[:20])
         raise Refusal(
             "not_found",
-            f"this site has no node {text[:200]!r}",
+            f"this site has no machine {text[:200]!r}",
             status=404,
-            hint=f"its nodes are {names}; {DMS} machines shows them",
+            hint=f"its machines are {names}; {DMS} machines shows them",
         )
     return node
 

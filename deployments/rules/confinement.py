@@ -135,7 +135,7 @@ def explain_missing_allowances(
 ) -> tuple[Reason, ...]:
     """Return a reason for each allowance from `list_needed_allowances` that is missing in `allowances`."""
     restricted = [
-        (item, where, f"this node does not allow {parse_allowance_name(item)}") for item, where in needed
+        (item, where, f"this machine does not allow {parse_allowance_name(item)}") for item, where in needed
     ]
     return _build_reasons(restricted, allowances, remedy)
 
@@ -156,7 +156,7 @@ def _build_reasons(
             check=f"confinement.{parse_allowance_name(allowance)}",
             message=message,
             path=where,
-            needed=f"the node's allowance {allowance}",
+            needed=f"the machine's allowance {allowance}",
             available=", ".join(sorted(allowances)) or "no allowances",
             hint=hint,
         )

@@ -64,6 +64,6 @@ def describe_overuse_stop(all_together: str, used: int, reserved: int) -> str:
     `all_together`: the predicate of all workloads.
     """
     return (
-        f"all workloads together {all_together} that the node offers, and this one was furthest over its "
+        f"all workloads together {all_together} that the machine offers, and this one was furthest over its "
         f"{format_byte_size(reserved)}: {format_byte_size(used)}"
     )

@@ -17,14 +17,14 @@ NODES: Final = "nodes"
 NAMES_SHOWN: Final = 5
 _AMOUNTS: Final = frozenset({"cpu", "ram", "disk", "gpus"})
 _HINT: Final = (
-    "put allocations that call each other on one ensemble node, or publish a port: the others get its address in "
+    "put services that call each other in one group, or publish a port: the others get its address in "
     "DMS_<NAME>_HOST and DMS_<NAME>_PORT_<PORT>"
 )
 MAY_BE_APART: Final = Problem(
     NODES,
     0,
     0,
-    "the ensemble nodes may get different machines, and names do not reach across some of them",
+    "the groups may get different machines, and names do not reach across some of them",
     _HINT,
 )
 
@@ -40,7 +40,7 @@ def build_home_routers_warning(site_names: Sequence[str]) -> Problem:
         f"the private network may span {_format_names(site_names)}, and none of their machines is known to be "
         "reachable from outside. Unless they share a LAN or a VPN, names do not reach across them"
     )
-    hint = "put allocations that call each other on one ensemble node, or add a machine with a public address"
+    hint = "put services that call each other in one group, or add a machine with a public address"
     return Problem(NODES, 0, 0, message, hint)
 
 
@@ -59,7 +59,7 @@ def list_split_network_warnings(
     where = _format_names(
         [f"{_format_names(names)} on {machine}" for (_, machine), names in machines.items()], "; "
     )
-    message = f"the allocations are on {len(machines)} machines, and names do not reach across them ({where})"
+    message = f"the services are on {len(machines)} machines, and names do not reach across them ({where})"
     return [Problem(NODES, 0, 0, f"{message}: {_format_names(reasons, '; ')}" if reasons else message, _HINT)]
 
 
@@ -97,16 +97,14 @@ def _list_colocation_reasons(
     colocation_reasons = []
     for name in missing:
         if name in short and len(names := ensemble.nodes[name].allocations) > 1:
-            message = (
-                f"{_format_names(names)} need one machine as one ensemble node, and none has capacity for all"
-            )
+            message = f"{_format_names(names)} need one machine as one group, and none has capacity for all"
             wait = (
                 f", or wait for capacity with {DMS} deploy --queue"
                 if can_waiting_help([name], reasons)
                 else ""
             )
             hint = (
-                f"ask for less, or add a larger machine{wait}; or give allocations nodes of their own, "
+                f"ask for less, or add a larger machine{wait}; or give services groups of their own, "
                 "in a compose file with `x-dms: {spread: true}`"
             )
             reason = Reason(

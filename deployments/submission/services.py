@@ -75,7 +75,7 @@ def require_deployable(owner: Identity, node: Node, ensemble: Ensemble, name_own
     if ensemble.timing.schedule:
         raise Refusal(
             "ensemble_has_schedule",
-            "the ensemble has a `schedule`, so it is no single deployment",
+            "the file has a `schedule`, so it is no single deployment",
             status=422,
             hint=f"{DMS} deploy makes a schedule of it, as /dms/node/deployment/schedule/set does",
         )

@@ -149,7 +149,7 @@ def require_can_grant(giver: Identity | None, paths: Iterable[str], what: str) -
             "not_authorized",
             f"{giver} may not give or take {what}: it holds {', '.join(denied_paths)}, which {giver} may not do",
             status=403,
-            hint=f"ask an administrator of this node for the capability {denied_paths[0]}",
+            hint=f"ask an administrator of this site for the capability {denied_paths[0]}",
             reasons=tuple(Reason("capability", decisions[path].why, needed=path) for path in denied_paths),
             capability=denied_paths[0],
         )

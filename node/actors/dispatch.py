@@ -116,7 +116,7 @@ def build_unauthorized_refusal(invoker: str, path: str, reason: str) -> Refusal:
         "not_authorized",
         f"{invoker} may not invoke {path}: {reason}",
         status=403,
-        hint=f"ask an administrator of this node for the capability {path}",
+        hint=f"ask an administrator of this site for the capability {path}",
         capability=path,
     )
 

@@ -114,7 +114,7 @@ def notify_failed_firewalls() -> None:
         Alarm(
             str(node.pk),
             f"The firewall of {node.name} is down",
-            f"Its test has failed, so {status.effect}. {DMS} doctor on the node says why.",
+            f"Its test has failed, so {status.effect}. {DMS} doctor on the machine says why.",
             f"/nodes/{node.pk}/",
         )
         for node, status in list_firewall_statuses()

@@ -189,7 +189,7 @@ class AllowanceHint:
     """
 
     whom: str = "NAME"
-    by: str = "an administrator of the node"
+    by: str = "an administrator of the machine"
     node: str = ""
 
     def to(self, *needed: str) -> str:

@@ -57,7 +57,7 @@ def request_benchmark(node: Node, *, by: str = "", force: bool = False, reason: 
     if busy and not force:
         raise Refusal(
             "busy",
-            f"{busy} allocations run or start here: a benchmark would disturb them, and they would distort its figures",
+            f"{busy} services run or start here: a benchmark would disturb them, and they would distort its figures",
             status=409,
             hint=f"wait until they have ended, or set Force ({DMS} machines benchmark --force)",
         )

@@ -40,10 +40,12 @@ def list_firewall_decline_reasons(
     if not status.absent or not paths:
         return []
     if sealed:
-        hint = "leave `egress` out, or deploy to a node whose firewall holds"
-        return [Reason(CHECK, "this node has no firewall that could close the way out", "egress", hint=hint)]
+        hint = "leave `egress` out, or deploy to a machine whose firewall holds"
+        return [
+            Reason(CHECK, "this machine has no firewall that could close the way out", "egress", hint=hint)
+        ]
     if status.waived or not resolve_owner_egress(node, owner).guarded:
         return []
     # The cause is the owner's business: it would tell a guest where the machine is weak.
     hint = f"{DMS} doctor on {node.name} tells its owner why"
-    return [Reason(CHECK, "the firewall of this node does not hold", paths[0], hint=hint)]
+    return [Reason(CHECK, "the firewall of this machine does not hold", paths[0], hint=hint)]

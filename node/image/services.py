@@ -25,7 +25,7 @@ from node.volume.person_keys import split_keeper_id
 State = Image.State
 
 IMAGES = Supply(
-    "images in use on the node",
+    "images in use on the machine",
     "images_max_bytes",
     "images_full",
     "shut down a deployment whose image is large",

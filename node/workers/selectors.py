@@ -90,8 +90,8 @@ def list_absence_reasons(node_id: UUID, now: datetime) -> tuple[Reason, ...]:
     return (
         Reason(
             "presence",
-            f"the node is {word}: its worker was last seen at {since:%Y-%m-%d %H:%M:%S} UTC",
-            needed="a node whose worker runs",
+            f"the machine is {word}: its worker was last seen at {since:%Y-%m-%d %H:%M:%S} UTC",
+            needed="a machine whose worker runs",
             available=f"{node.name} is {word}",
             hint=f"start the worker there: {DMS} machines worker, on the host node {DMS} up",
         ),

@@ -122,7 +122,7 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
             "site3",
         }
         failed = deploy(one, nowhere, ok=False)
-        assert failed["status"] == "Failed" and "places that the ensemble accepts" in failed["reason"]
+        assert failed["status"] == "Failed" and "places that the deployment accepts" in failed["reason"]
         for site, price in ((one, "0.90 EUR"), (two, "0.10 EUR"), (three, "0.50 EUR")):
             site.cli("capability", "--price", price)
         cheap = write_ensemble(tmp_path, make_ensemble(a={}) | {"weights": {"price": 100}})

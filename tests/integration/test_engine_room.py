@@ -81,7 +81,7 @@ def test_unexpected_start_error_fails_the_allocation_with_its_reason(node: Node)
     run.start_allocation(row.pk)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "start_failed")
-    assert row.detail.startswith("the node could not prepare the allocation; ")
+    assert row.detail.startswith("the machine could not prepare the service; ")
     assert status_of(row) == states.FAILED
     assert not Reservation.objects.exists()
 

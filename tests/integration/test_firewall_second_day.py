@@ -227,7 +227,7 @@ def test_verification_distinguishes_a_working_firewall_from_no_traffic_and_from_
     with another_firewall(node, 'iifname != "lo" ct state new drop'):
         assert node.firewall.verify() == FirewallVerification(True)
         monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
-        assert node.firewall.verify().detail == "the packets of a test guest do not pass the node's rules"
+        assert node.firewall.verify().detail == "the packets of a test guest do not pass the machine's rules"
     assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
 
@@ -259,7 +259,7 @@ def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fai
         wait_for(lambda: told("containers stopped because of this: 1"), "the stop")
         ended = node.ended(app)
         assert (ended.cause, ended.detail, node.running(own)) == (Cause.KILLED, STOPPED, True)
-        with pytest.raises(ExecutorError, match="the firewall of this node does not hold"):
+        with pytest.raises(ExecutorError, match="the firewall of this machine does not hold"):
             watch.require_verified(row)
         with pytest.raises(ExecutorError, match="the firewall cannot be loaded: the kernel refuses"):
             node.serve(GUEST)

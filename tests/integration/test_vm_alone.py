@@ -39,7 +39,7 @@ def test_vm_boots_and_runs_commands_without_docker(tmp_path: Path, kept: bool) -
     mounts = (Mount(files, "/files", read_only=True), *([Mount(volume, "/guest")] if kept else []))
     request = bench.request(ram_bytes=300 * MIB, mounts=mounts)
     request = replace(request, workload=Workload.from_params(params))
-    with pytest.raises(ExecutorError, match="no network on this node"):
+    with pytest.raises(ExecutorError, match="no network on this machine"):
         executor.start(replace(request, ports=(PortBinding(0, 22),)))
     name = executor.start(request).execution_id
     try:

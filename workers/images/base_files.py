@@ -218,7 +218,7 @@ def read_program_output(program: str | Path, *arguments: str | Path) -> str:
         ).stdout
     except subprocess.TimeoutExpired:
         raise build_unreachable_error(
-            f"the machine is too busy to build the node's helper image: {Path(program).name} did not answer "
+            f"the machine is too busy to build its helper image: {Path(program).name} did not answer "
             f"within {NUMBERS.docker_timeout_s:g} s"
         ) from None
 

@@ -318,7 +318,7 @@ def describe_image_space_problem(node: Node, owner_id: int | None, min_bytes: in
     free_text = format_byte_size(free[0].free.disk_bytes)
     return (
         f"it has more than {format_byte_size(min_bytes)}, "
-        f"and the node has {free_text} left of what it offers; {describe_disk_usage(node)}"
+        f"and the machine has {free_text} left of what it offers; {describe_disk_usage(node)}"
     )
 
 

@@ -36,7 +36,7 @@ def obtain_image(
         progress("building the image")
         with (
             hold_file_lock(lock_path),
-            engine.translate_errors(f"building the node's own image {image}", Cause.START_FAILED),
+            engine.translate_errors(f"building the machine's own image {image}", Cause.START_FAILED),
         ):
             base_image.ensure_base_image(engine.client(), timeout_s=timeout_s, reference=image)
         return

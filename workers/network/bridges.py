@@ -103,7 +103,7 @@ class AssignmentsFile:
                 temporary.write_text(json.dumps(asdict(networks)))
                 temporary.replace(self._path)
             except OSError as error:
-                detail = f"the node could not store whose its networks are: {error}"
+                detail = f"the machine could not store the owners of its networks: {error}"
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
 
 

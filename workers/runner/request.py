@@ -46,7 +46,7 @@ def get_allocation_executor(allocation: Allocation) -> Executor:
     executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None:
         raise ExecutorError(
-            Cause.START_FAILED, f"executor {allocation.executor} is not available on this node"
+            Cause.START_FAILED, f"executor {allocation.executor} is not available on this machine"
         )
     return executor
 
@@ -168,7 +168,7 @@ def _resolve_egress(allocation: Allocation, joined: Deployment | None) -> Egress
         reason = (
             "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
         )
-        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: {requested}`, but {reason}")
+        raise ExecutorError(Cause.CONFINEMENT, f"its deployment has `egress: {requested}`, but {reason}")
     return egress
 
 

@@ -202,7 +202,7 @@ def _run_handling_errors(
         # Except for a full disk, retries would fail the same way, and the user would only see a missed deadline.
         logger.exception("starting %s", job.allocation.pk)
         disk_full = find_disk_full_refusal(caught)
-        fallback = "the node could not prepare the allocation; that is no fault of the ensemble, and its log says why"
+        fallback = "the machine could not prepare the service; that is no fault of the deployment, and its log says why"
         error = ExecutorError(
             Cause.START_FAILED, disk_full.detail if disk_full else fallback, transient=bool(disk_full)
         )

@@ -43,7 +43,7 @@ from workers.streams.log.source import store_attempt_log
 logger = logging.getLogger(__name__)
 KILLED_EXIT_CODE: Final = 137
 GONE: Final = ExecutionEnd(
-    Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it"
+    Cause.GONE, "its container or sandbox no longer exists, and this machine did not remove it"
 )
 
 

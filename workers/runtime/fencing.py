@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 POLL_S = 1.0
 BOOT = Path("/proc/sys/kernel/random/boot_id")
 KILL_REASON = (
-    "its node could not reach the site before its lease was over, and it may run on another node by now"
+    "its machine could not reach the site before its lease was over, and it may run on another machine by now"
 )
 
 

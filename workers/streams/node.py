@@ -35,7 +35,7 @@ class NodeAwayError(Refusal):
 
     def __init__(self, node: Node, reason: str) -> None:
         hint = f"{DMS} machines shows its state; {DMS} machines worker on that machine starts it"
-        super().__init__("node_away", f"the node {node.name} {reason}", status=503, hint=hint)
+        super().__init__("node_away", f"the machine {node.name} {reason}", status=503, hint=hint)
 
 
 def is_sibling_node(node: Node) -> bool:

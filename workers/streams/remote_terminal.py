@@ -65,7 +65,7 @@ def open_remote_terminal(target: Allocation | Volume, command: ExecCommand) -> R
                 if isinstance(target, Allocation)
                 else VolumeFiles(target.pk, command)
             )
-            terminal = kind(open_node_stream(target.node, request), f"the node {target.node.name}")
+            terminal = kind(open_node_stream(target.node, request), f"the machine {target.node.name}")
     except Refusal as refusal:
         raise OpenFailedError.from_refusal(refusal) from refusal
     terminal.wait_until_started()

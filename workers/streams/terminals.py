@@ -166,7 +166,7 @@ def require_local_execution(allocation: Allocation) -> tuple[Executor, str]:
     """Return the executor of this node that runs the allocation, and its name of the current attempt."""
     executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
-        raise ExecutorError(Cause.GONE, "the allocation does not run on this node")
+        raise ExecutorError(Cause.GONE, "the service does not run on this machine")
     return executor, allocation.execution_id
 
 

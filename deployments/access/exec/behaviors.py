@@ -171,7 +171,7 @@ def issue_exec_ticket(
 ) -> ExecResponse:
     """Issue the ticket for a command inside a running allocation. `socket_path` is the path of the WebSocket."""
     if worker_interfaces.WORKER_INTERFACES.terminals is None:
-        raise Refusal("exec_unavailable", "this process cannot run commands inside allocations", status=503)
+        raise Refusal("exec_unavailable", "this process cannot run commands inside services", status=503)
     reads = _only_reads_files(command)
     if allocation.status != Allocation.Status.RUNNING and not (
         reads and allocation.status in states.ALLOCATION_TERMINAL
@@ -179,8 +179,7 @@ def issue_exec_ticket(
         reason = allocation.deployment.waits_for_machine and allocation.deployment.reason
         raise Refusal(
             "allocation_not_running",
-            reason
-            or f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
+            reason or f"{allocation.name} is {allocation.standing}: a command needs a running service",
             status=409,
             hint=f"{DMS} show tells why it does not run, and {DMS} logs shows its log",
         )

@@ -19,7 +19,7 @@ class AllocationEndedError(Refusal):
         detail = (
             f"the session ended with its workload: {reason}"
             if reason
-            else "the allocation has ended or restarted"
+            else "the service has ended or restarted"
         )
         super().__init__("allocation_ended", detail, status=409)
 

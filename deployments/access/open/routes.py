@@ -125,7 +125,7 @@ def resolve_service_route(deployment_id: str, name: str) -> ServiceRoute:
     if first is None:
         return ServiceRoute((), changing, f"{deployment.name} has no replica of {name}")
     doing = "stopping" if first.status == Allocation.Status.RUNNING else first.status
-    reason = "" if replicas else f"allocation {first} is {doing}"
+    reason = "" if replicas else f"{first.name} is {doing}"
     spec = load_version_ensemble(first.version_id).allocations.get(first.name)
     expected = sum(_is_expected(row) and not row.lost and row.name not in cordons for row in rows)
     autoscale = load_version_ensemble(deployment.version_id).autoscaled.get(name)

@@ -49,7 +49,8 @@ class Publication:
     @property
     def words(self) -> str:
         """The sentence that people see about it."""
-        return describe_publication(self.allocation, self.port, self.link_ends_at, on_demand=self.on_demand)
+        service = self.allocation.partition(".")[2]
+        return describe_publication(service, self.port, self.link_ends_at, on_demand=self.on_demand)
 
     def document(self) -> PublicPort:
         """Return it as a JSON object."""

@@ -67,7 +67,7 @@ def find_port_refusal(identity: Identity, ticket: PortTicket) -> Refusal | None:
     """Return why the holder may not connect with the ticket, or None. Whether it runs is another question."""
     allocation = Allocation.objects.defer("spec").filter(pk=ticket.allocation).first()
     if allocation is None or identity.pk != ticket.identity:
-        return Refusal("not_found", "the allocation no longer exists", status=404)
+        return Refusal("not_found", "the service no longer exists", status=404)
     command, user_path = ("exec", EXEC) if ticket.host else ("open", OPEN)
     path = build_allocation_path(allocation.deployment_id, command) if ticket.site else user_path
     return find_allocation_refusal(identity, allocation.pk, path)
@@ -75,4 +75,4 @@ def find_port_refusal(identity: Identity, ticket: PortTicket) -> Refusal | None:
 
 def build_not_running_refusal(allocation: Allocation) -> Refusal:
     """Return the refusal for an allocation that does not run."""
-    return Refusal("allocation_not_running", f"allocation {allocation} is {allocation.status}", status=409)
+    return Refusal("allocation_not_running", f"{allocation.name} is {allocation.status}", status=409)

@@ -30,7 +30,7 @@ def find_allocation_refusal(identity: Identity, allocation_id: str, path: str) -
     fields = ("deployment__owner", "deployment__team", "deployment__team_level")
     row = rows.only(*fields).filter(pk=allocation_id).first()
     if row is None:
-        return Refusal("not_found", "the allocation no longer exists, or is no longer shared", status=404)
+        return Refusal("not_found", "the service no longer exists, or is no longer shared", status=404)
     reason = describe_access_denial(identity, row.deployment, path)
     return _build_unauthorized_refusal(identity, path, reason) if reason else None
 

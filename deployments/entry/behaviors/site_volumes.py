@@ -95,7 +95,7 @@ def stored_keep(call: Call, request: messages.ReceiveRequest) -> Done:
 def _require_node(request: messages.StoredName) -> Node:
     node = Node.objects.filter(peer_id=request.peer).first()
     if node is None:
-        raise Refusal("not_taken", f"this site has no node {request.peer}", status=404)
+        raise Refusal("not_taken", f"this site has no machine {request.peer}", status=404)
     return node
 
 

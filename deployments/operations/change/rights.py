@@ -25,6 +25,7 @@ from deployments.operations.change.rules.assets import (
 )
 from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.groups import format_group_names
 from deployments.storage.dataset.selectors import list_mountable_datasets
 from deployments.storage.files.services import get_upload_store, locate_bundle_store, require_uploaded_bundles
 from deployments.storage.secret.rules.registries import parse_image_registry, parse_login_registry
@@ -179,7 +180,7 @@ class GuestPermissions:
         for name, node in ensemble.nodes.items():
             named = {running.nodes[name].peer for running in self._running if name in running.nodes}
             if node.peer and node.peer not in (*named, homes.get(name, node.peer)):
-                yield f"a move of {name} to another machine", f"nodes.{name}.peer"
+                yield f"a move of {format_group_names([name])} to another machine", f"nodes.{name}.peer"
 
     @cached_property
     def _other_ensembles(self) -> list[Ensemble]:

@@ -128,7 +128,7 @@ def _require_not_external(call: Call, key: str) -> None:
     if row is not None:
         raise Refusal(
             "foreign_container",
-            f"{row.name} is an external container: this node did not start it and cannot stop it",
+            f"{row.name} is an external container: this machine did not start it and cannot stop it",
             status=409,
             hint=f"whoever started it can stop it on the machine itself: {row.executor} stop {row.name}",
         )
@@ -140,7 +140,7 @@ def _require_not_ended(call: Call, key: str) -> None:
     if row is not None:
         raise Refusal(
             "container_not_running",
-            f"{row} does not run: it is {row.status}",
+            f"{row.name} does not run: it is {row.status}",
             status=409,
             hint="there is nothing to stop",
         )

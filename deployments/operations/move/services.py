@@ -27,6 +27,7 @@ from deployments.operations.move.offline_jobs import (
 )
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.groups import format_group_names
 from deployments.storage.dataset.selectors import require_mountable_datasets
 from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
 from deployments.storage.transfer.services import require_transferable
@@ -61,7 +62,8 @@ class MovePlan:
             "the move makes a version with the new `peer`: if your file names one, change it there, too": self.pinned,
         }
         return [*self.job_notes, *(text for text, holds in conditions.items() if holds)] + [
-            f"nothing of {name} runs, so its volumes stay on {home.name}; {DMS} volumes copy copies them"
+            f"nothing of {format_group_names([name])} runs, so its volumes stay on {home.name}; "
+            f"{DMS} volumes copy copies them"
             for name, home in self.idle.items()
         ]
 
@@ -100,7 +102,8 @@ def plan_move(
         raise Refusal("pinned", text, status=409, hint=hint)
     if target and target.site and (restoring := [name for name in origins if ensemble.nodes[name].restores]):
         text = (
-            f"{restoring[0]} has `failure_recovery: restore`, which works only on the machines of this site"
+            f"{format_group_names(restoring[:1])} has `failure_recovery: restore`, "
+            "which works only on the machines of this site"
         )
         hint = "name a machine of this site, or first apply a version without `restore`"
         raise Refusal("not_movable", text, status=409, hint=hint)
@@ -114,7 +117,7 @@ def plan_move(
     for name in (name for name in origins if places[name].starting_on):
         # A standby that has not begun has nothing to bring along, and the data is still elsewhere.
         if behind := next(places[name].iter_left_behind(origins[name]), None):
-            text = f"{name} is about to start on {origins[name].name}: {behind}"
+            text = f"{format_group_names([name])} is about to start on {origins[name].name}: {behind}"
             raise Refusal("volumes_left_behind", text, status=409, hint="move it once it runs there")
     homes = {name: places[name].home for name in nodes or ensemble.nodes if name not in running}
     idle = {name: home for name, home in homes.items() if home and not _is_same_node(target, home)}
@@ -136,9 +139,9 @@ def _plan_move_from_copy(deployment: Deployment, to: str, nodes: Collection[str]
 
 def _require_known_nodes(deployment: Deployment, ensemble: Ensemble, nodes: Collection[str]) -> None:
     if unknown := sorted(set(nodes) - ensemble.nodes.keys()):
-        hint = f"its nodes are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
+        hint = f"its groups are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
         raise Refusal(
-            "not_found", f"{deployment.name} has no node {unknown[0][:200]!r}", status=404, hint=hint
+            "not_found", f"{deployment.name} has no group {unknown[0][:200]!r}", status=404, hint=hint
         )
 
 

@@ -96,7 +96,7 @@ def _require_dependencies_ready(
         for name, instances in replicas.items()
         if not any(_meets_conditions(row, needed[name]) for row in instances)
     )
-    if unready := [str(row) for name in unmet for row in replicas[name]]:
+    if unready := [row.name for name in unmet for row in replicas[name]]:
         raise Refusal(
             "dependency_not_ready",
             f"{service} depends on {', '.join(unready)}, which is not ready",

@@ -164,9 +164,11 @@ def _bind_to_deployment_name(owner: Identity, one_off: OneOff) -> OneOff:
 def _validate_timing(timing: Timing) -> None:
     if timing.hours:
         hint = "deploy it without a schedule: it then stops and starts by its hours"
-        raise Refusal("invalid_schedule", "the ensemble has `hours`, so it cannot have a schedule", hint=hint)
+        raise Refusal(
+            "invalid_schedule", "the deployment has `hours`, so it cannot have a schedule", hint=hint
+        )
     if not timing.schedule:
-        hint = 'give When, or write `schedule: "0 3 * * *"` into the ensemble'
+        hint = 'give When, or write `schedule: "0 3 * * *"` into the file'
         raise Refusal("invalid_schedule", "nothing says when it runs", hint=hint)
 
 

@@ -108,7 +108,7 @@ def _share_runs(schedule: Schedule, team: Team | None) -> None:
 def change_schedule_times(schedule: Schedule, times: ScheduleTimes, now: datetime) -> Schedule:
     """Give a schedule other times."""
     schedule = _lock_existing(
-        _require_not_service_hours(schedule, "change `hours` in its ensemble, and apply that")
+        _require_not_service_hours(schedule, "change `hours` in the deployment's file, and apply that")
     )
     apply_schedule_timing(schedule, merge_requested_timing(times, schedule.timing), now)
     schedule.save()
@@ -162,7 +162,9 @@ def run_schedule_now(schedule: Schedule, by: Identity, now: datetime) -> Schedul
 def delete_schedule(schedule: Schedule, by: Identity) -> list[str]:
     """Delete a schedule and its ended runs. Return the ids of the others, which go on as ordinary deployments."""
     schedule = _lock_existing(
-        _require_not_service_hours(schedule, "take `hours` out of its ensemble and apply that, or pause them")
+        _require_not_service_hours(
+            schedule, "take `hours` out of the deployment's file and apply that, or pause them"
+        )
     )
     runs = Deployment.objects.filter(series=schedule.series, delete_wanted=False)
     delete_ended_deployments(list(runs.values_list("pk", flat=True)), actor=by.did)

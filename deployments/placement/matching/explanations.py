@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Reason
 from deployments.placement.matching.model import CostedOffer, Placement, PlacementProblem
 from deployments.placement.matching.search import NEVER, solve_placement
 from deployments.spec.ensemble.model import EdgeSpec
+from deployments.statements.groups import format_group_names
 from node.pages.rules.formats import format_core_number, format_count, format_gib
 
 # To find the constraints that prevent a placement, the search is repeated without each of them, up to this number.
@@ -98,7 +99,7 @@ def list_conflicting_constraints(
         reasons.append(
             Reason(
                 "spread",
-                "too few providers bid to put every node on a different one",
+                "too few providers bid to put every group on a different one",
                 "spread",
                 needed=f"{len(problem.nodes)} providers",
                 available=str(len({offer.provider for offer in problem.offers})),
@@ -110,18 +111,18 @@ def list_conflicting_constraints(
         reasons.append(
             Reason(
                 "capacity",
-                "the providers that bid have too little for all nodes together",
+                "the providers that bid have too little for all groups together",
                 "nodes",
                 needed=_format_total([node.demand for node in problem.nodes]),
                 available=f"{free}, on {format_count(len(problem.capacity), 'provider')}",
-                hint="each node fits somewhere, but not all at once: request less, or add a machine",
+                hint="each group fits somewhere, but not all at once: request less, or add a machine",
             )
         )
     if not reasons:
         reasons.append(
             Reason(
                 "together",
-                "every node has bids, but no set of them meets all edges, capacities and the spread at once",
+                "every group has bids, but no set of them meets all edges, capacities and the spread at once",
                 "nodes",
                 hint="leave out one or more of these constraints",
             )
@@ -137,9 +138,9 @@ def _format_edge_limits(edge: EdgeSpec) -> str:
 
 def _explain_win(offer: CostedOffer, placement: Placement, rivals: int) -> Reason:
     if rivals == 1:
-        return Reason("won", "the only bid for this node", available=f"{offer.cost:.3f}")
+        return Reason("won", "the only bid for this group", available=f"{offer.cost:.3f}")
     text = "the placement with the least cost" if placement.optimal else "the least cost that was found"
-    return Reason("won", f"{text} among {rivals} bids for this node", available=f"{offer.cost:.3f}")
+    return Reason("won", f"{text} among {rivals} bids for this group", available=f"{offer.cost:.3f}")
 
 
 def _explain_higher_cost(offer: CostedOffer, best: CostedOffer) -> Reason:
@@ -152,7 +153,7 @@ def _explain_higher_cost(offer: CostedOffer, best: CostedOffer) -> Reason:
     message = (
         f"{best.provider} costs less"
         if offer.cost > best.cost
-        else f"{best.provider} fits better with the other nodes"
+        else f"{best.provider} fits better with the other groups"
     )
     return Reason(
         "cost",
@@ -174,7 +175,9 @@ def _find_broken_constraint(
     colocated = sorted(node for node, provider in others.items() if provider == offer.provider)
     if problem.spread and colocated:
         return Reason(
-            "spread", f"it already has {colocated[0]}, and spread allows one node for each provider", "spread"
+            "spread",
+            f"it already has {format_group_names(colocated[:1])}, and spread allows one group for each provider",
+            "spread",
         )
     if replicas := [
         replica
@@ -199,13 +202,13 @@ def _find_capacity_violation(
         if total > free:
             name, needed = _format_amount(unit, total)
             if unit.startswith("port ") and colocated:
-                text = f"it already has {', '.join(colocated)}, which uses {unit}"
-                return Reason("capacity", text, needed=unit, available="one node with this port")
+                text = f"it already has {format_group_names(colocated)}, which uses {unit}"
+                return Reason("capacity", text, needed=unit, available="one group with this port")
             return Reason(
                 "capacity",
-                f"it already has {', '.join(colocated)}, which leaves too little {name}"
+                f"it already has {format_group_names(colocated)}, which leaves too little {name}"
                 if colocated
-                else f"it has too little {name} for this node alone",
+                else f"it has too little {name} for this group alone",
                 needed=needed,
                 available=_format_amount(unit, free)[1],
             )

@@ -75,6 +75,7 @@ from deployments.spec.ensemble.model import FREE_DISK_SINCE, AllocationType, Ens
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.spec.formats import answers
+from deployments.statements.groups import format_group_names
 from deployments.storage.dataset.selectors import DatasetLocality, pin_dataset_versions
 from deployments.storage.recovery.notices import list_recovery_warnings
 from deployments.storage.volume.homes import build_deployment_bid_request
@@ -581,7 +582,7 @@ def _list_storage_warnings(providers: Mapping[str, Node], priced: Sequence[Price
 
 def _build_standby_warning(spec: NodeSpec, bid_count: int) -> Problem:
     text = (
-        f"{spec.name} would have {bid_count} of {format_count(spec.redundancy, 'standby')}, "
+        f"{format_group_names([spec.name])} would have {bid_count} of {format_count(spec.redundancy, 'standby')}, "
         "as no further machine bids"
     )
     return Problem(f"nodes.{spec.name}.redundancy", 0, 0, text, "it runs all the same, and keeps asking")

@@ -272,7 +272,7 @@ def explain_conflict(
     if not placement.is_complete and not placement.optimal:
         text = f"no set of bids that meets all constraints was found within {NUMBERS.match_time_s:g} s"
         return placement, [
-            build_reason_line(Reason("together", text, "nodes", hint="request less, or fewer nodes"))
+            build_reason_line(Reason("together", text, "nodes", hint="request less, or fewer groups"))
         ]
     if not placement.conflict:
         return placement, []

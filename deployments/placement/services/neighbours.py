@@ -20,7 +20,7 @@ from node.machine.services.ledger import LedgerItem
 from node.models import Volume
 from node.volume.person_keys import build_keeper_id
 
-NO_CAPACITY: Final = "its node has no capacity for both"
+NO_CAPACITY: Final = "its machine has no capacity for both"
 PORT: Final = "only one instance can hold its public port"
 VOLUME: Final = "only one instance may write to its volume"
 

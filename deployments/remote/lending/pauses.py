@@ -45,7 +45,7 @@ def find_refusal_reason(
     for pause in pauses:
         if pause.covers(node.pk) and (needs_gpu or not pause.gpu):
             return Reason(
-                LENDING, pause.describe(node.name, now), hint="wait in the queue, or ask the node's owner"
+                LENDING, pause.describe(node.name, now), hint="wait in the queue, or ask the machine's owner"
             )
     return None
 

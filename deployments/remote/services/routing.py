@@ -81,7 +81,7 @@ def route_to_allocation(
     site = load_allocation_site(allocation)
     part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
     if part is None:
-        raise Refusal("not_found", f"{get_site_name(site)} never had {allocation}", status=404)
+        raise Refusal("not_found", f"{get_site_name(site)} never had {allocation.name}", status=404)
     request = build_instance_reference(allocation, part).wire() | dict(payload)
     return route_to_site(
         site, build_allocation_path(allocation.deployment_id, action), request, timeout_s=timeout_s

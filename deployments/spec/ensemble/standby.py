@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem, join_field_path
+from deployments.statements.groups import format_group_names
 
 HINT = "let the service copy its data to another machine by itself, or leave `redundancy` out"
 
@@ -26,8 +27,8 @@ def find_standby_data_warning(ensemble: Ensemble, node: NodeSpec) -> Problem | N
         return None
     paths_text = ", ".join(paths[:3]) + (f" and {len(paths) - 3} more" if len(paths) > 3 else "")
     text = (
-        f"a standby of {node.name} will not have what was written to {paths_text}: volumes stay on their machine, "
-        "so it takes over with empty ones, or with an older copy"
+        f"a standby of {format_group_names([node.name])} will not have what was written to {paths_text}: "
+        "volumes stay on their machine, so it takes over with empty ones, or with an older copy"
     )
     return Problem(join_field_path(join_field_path("nodes", node.name), "redundancy"), 0, 0, text, HINT)
 

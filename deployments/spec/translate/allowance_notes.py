@@ -19,7 +19,7 @@ def record_needed_allowance(service: ComposeSection, key: str, allowance: str) -
     service.notes.record_difference(
         service.format_path(key),
         service.locate_key(key),
-        f"{key} is kept, but the node's owner must allow it",
+        f"{key} is kept, but the machine's owner must allow it",
         f"{ALLOW}{allowance}",
         needed_allowance=allowance,
     )

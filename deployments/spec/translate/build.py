@@ -23,8 +23,8 @@ from node.image.rules import normalize_image_name
 BUILD_PATH_HINT = "to build it, name the folder and the Dockerfile as they lie beside the compose file"
 UNSUPPORTED_REASONS: Final = {
     "additional_contexts": "further folders: put the files into this one",
-    "cache_from": "a cache from elsewhere: the node uses the steps of your earlier builds",
-    "cache_to": "a cache for elsewhere: the steps stay on the node",
+    "cache_from": "a cache from elsewhere: the machine uses the steps of your earlier builds",
+    "cache_to": "a cache for elsewhere: the steps stay on the machine",
     "provenance": "attestations: the image gets none",
     "sbom": "attestations: the image gets none",
     "isolation": "isolation: only images for Windows have it",
@@ -32,7 +32,7 @@ UNSUPPORTED_REASONS: Final = {
     "ulimits": "limits: each step of a build has those of an ordinary container",
     "ssh": "keys: a build gets none; give it one as a secret",
     "tags": "tags: the image has one name",
-    "platforms": "platforms: the image is made for the node, or for the `platform` of the service",
+    "platforms": "platforms: the image is made for the machine, or for the `platform` of the service",
     "privileged": "rights: each step of a build has those of an ordinary container",
     "entitlements": "rights: each step of a build has those of an ordinary container",
 }

@@ -69,7 +69,7 @@ def _read_restricted_options(service: ComposeSection) -> dict[str, Any]:
         if kept := [text for text in rows if not text.startswith("label")]:
             options[key] = kept
         if len(kept) < len(rows):
-            service.record_difference(key, "SELinux labels: those of the node apply")
+            service.record_difference(key, "SELinux labels: those of the machine apply")
     if settings := _read_pairs(service, "sysctls"):
         options["sysctls"] = settings
     for key, allowance in (

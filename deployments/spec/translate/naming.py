@@ -31,7 +31,7 @@ class AllocationNamer:
         assert LABEL.fullmatch(wanted)
         if wanted != name:
             self.notes.record_difference(
-                path, mark, f"the name {name[:60]!r} is no host name: the allocation is {wanted}"
+                path, mark, f"the name {name[:60]!r} is no host name: the service is called {wanted}"
             )
         return wanted
 

@@ -37,7 +37,7 @@ BRIDGE_MODES = ("bridge", "default")
 # each start and so never too rarely.
 PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "missing", "never": "never"}
 UNSUPPORTED_REASONS = {
-    "logging": "logging drivers: the node keeps the logs",
+    "logging": "logging drivers: the machine keeps the logs",
     "network_mode": "a network outside the file: the deployment's default network takes its place",
     "placement": f"the placement of Swarm: `{EXTENSION_KEY}: {{spread: true}}` puts replicas on different machines",
 }
@@ -209,7 +209,7 @@ def _report_shared_namespaces(service: ComposeSection) -> None:
         )
     for key in ("uts", "userns_mode", "cgroup"):
         if (text := service.read_text(key)) not in ("", "host"):
-            service.record_difference(key, f"{text[:40]}: the default of the node's engine counts")
+            service.record_difference(key, f"{text[:40]}: the default of the machine's engine counts")
 
 
 def _read_replicas(service: ComposeSection, deploy: ComposeSection | None) -> int:

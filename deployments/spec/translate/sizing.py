@@ -101,7 +101,7 @@ def _read_first_amount(*places: tuple[ComposeSection | None, str, Any]) -> str:
         elif not chosen:
             chosen = value
         elif value != chosen:
-            part.record_difference(key, f"{text[:40]}: the ensemble reserves {chosen}")
+            part.record_difference(key, f"{text[:40]}: the deployment reserves {chosen}")
     return chosen
 
 

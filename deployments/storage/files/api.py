@@ -101,7 +101,7 @@ def _choose_allocation_name(deployment: Deployment, requested: str) -> str:
     specs = load_version_ensemble(deployment.version_id).allocations
     names = [name for name, spec in specs.items() if spec.results]
     if not names:
-        hint = "write `results: [PATH]` in an allocation, or in the `x-dms` of a compose service"
+        hint = "write `results: [PATH]` for a service: in its allocation, or in its `x-dms` in a compose file"
         raise Refusal("no_results", f"{deployment.name} names no results", status=409, hint=hint)
     if requested in names or (not requested and len(names) == 1):
         return requested or names[0]

@@ -70,7 +70,7 @@ def require_snapshot_access(allocation: Allocation, attempt: int) -> None:
     """Raise Refusal if the site of a guest may not copy the results of this attempt now."""
     require_running_attempt(allocation.pk, attempt)
     if not allocation.parsed_spec.results or not allocation.abilities.copies_running_results:
-        raise Refusal("no_results", f"{allocation} is no container with results", status=409)
+        raise Refusal("no_results", f"{allocation.name} is no container with results", status=409)
     now = timezone.now()
     for pause in list_pauses_for_owner(allocation.owner, now):
         if pause.evicts and pause.covers(allocation.node_id):

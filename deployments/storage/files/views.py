@@ -73,7 +73,7 @@ def build_attempt_results_response(
     """Return a tar archive with the results of one attempt, or with the file or folder at an absolute path of them."""
     source = get_results_source()
     if (path := source.find_attempt_archive(allocation, attempt)) is None:
-        detail = f"this site does not have the results of attempt {attempt} of {allocation}"
+        detail = f"this site does not have the results of attempt {attempt} of {allocation.name}"
         hint = "the timeline names the attempts that left results; those that a later attempt continued are deleted"
         raise Refusal("no_results", detail, status=409, hint=hint)
     chunks = _stream_archive_part(source, path, place) if place else sanitize_archive(_stream_file(path, 0))
@@ -83,7 +83,7 @@ def build_attempt_results_response(
 def require_offline_results(allocation: Allocation) -> OfflineResults:
     """Return the site's copy of the results of a job whose machine is off. Raise Refusal if it serves none."""
     if (results := find_offline_results(allocation)) is None:
-        detail = f"this site has no copy of the results of {allocation}, or their machine is online"
+        detail = f"this site has no copy of the results of {allocation.name}, or their machine is online"
         raise Refusal("no_results_copy", detail, status=409)
     return results
 
@@ -150,26 +150,28 @@ def _describe_awaited_results(allocation: Allocation) -> str:
     peer = Peer.objects.filter(did=load_allocation_site(allocation)).first()
     if peer is not None and peer.state == "unreachable":
         return (
-            f"the results of {allocation} are on {peer}, which this site cannot reach at the moment; "
+            f"the results of {allocation.name} are on {peer}, which this site cannot reach at the moment; "
             f"{DMS} doctor says why"
         )
-    return f"the results of {allocation} are still on their way to this site"
+    return f"the results of {allocation.name} are still on their way to this site"
 
 
 def _build_no_results_refusal(allocation: Allocation) -> Refusal:
     if not allocation.parsed_spec.results:
         return Refusal(
             "no_results",
-            f"the ensemble names no results of {allocation}",
+            f"the deployment names no results of {allocation.name}",
             status=409,
-            hint="write `results: [PATH]` in the allocation",
+            hint="write `results: [PATH]` for the service in its file",
         )
     if allocation.status not in states.ALLOCATION_TERMINAL:
         return Refusal(
             "allocation_not_ended",
-            f"{allocation} has not ended: the site keeps its results then",
+            f"{allocation.name} has not ended: the site keeps its results then",
             status=409,
             hint="wait until it has ended",
             retry_after_s=RUNNING_RETRY_S,
         )
-    return Refusal("no_results", f"there are no results of {allocation}: its timeline says why", status=409)
+    return Refusal(
+        "no_results", f"there are no results of {allocation.name}: its timeline says why", status=409
+    )

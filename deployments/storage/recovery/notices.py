@@ -14,6 +14,7 @@ from deployments.services.timeline import build_deployment_path, is_on_timeline,
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.problems import Problem, join_field_path
 from deployments.statements.backups import RecoveryBlocked, VolumesOnOtherSite
+from deployments.statements.groups import format_group_names
 from deployments.storage.backup.selectors import find_excluding_service
 from deployments.storage.recovery.selectors import explain_blocked_recovery, find_newest_backup, is_node_gone
 from deployments.storage.volume.homes import VolumeHomes, locate_volume_homes
@@ -47,13 +48,14 @@ def list_recovery_warnings(deployment: Deployment, ensemble: Ensemble) -> list[P
 
 
 def _iter_backup_warnings(homes: VolumeHomes) -> Iterator[tuple[str, str]]:
-    waits, home = f"{homes.spec.name} would wait for its lost machine", homes.home
+    group = format_group_names([homes.spec.name])
+    waits, home = f"{group} would wait for its lost machine", homes.home
     if (backups := find_backup_repository()) is None:
         hint = f"an administrator sets them up: {DMS} site backups set ADDRESS"
         yield f"{waits}: this site has no backups set up", hint
         return
     if not backups.schedule:
-        text = f"the volumes of {homes.spec.name} have no backup schedule, so their newest backup may be very old"
+        text = f"the volumes of {group} have no backup schedule, so their newest backup may be very old"
         yield text, f"an administrator sets one: {DMS} site backups set --schedule CRON"
     if home and home.site:
         yield f"{waits}: {VolumesOnOtherSite()}", f"{DMS} deployments move takes it to one"

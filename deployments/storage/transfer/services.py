@@ -75,7 +75,9 @@ def require_transferable(volume: Volume, target: Node, *, replace: bool = False,
         raise Refusal("not_copied", text, status=409)
     if (target.pk, name) == (volume.node_id, volume.name):
         text = f"the volume {name} is on {target.name} already"
-        raise Refusal("same_place", text, status=409, hint="name another node, or give the copy another name")
+        raise Refusal(
+            "same_place", text, status=409, hint="name another machine, or give the copy another name"
+        )
     for node in (volume.node, target):
         require_transfer_support(node)
     require_transfer_target(target, owner, name, volume.used_bytes, replace=replace)
@@ -115,7 +117,7 @@ def explain_copy_blocker(volume: Volume) -> str:
         (volume.incoming_at, "it is a copy that is not whole yet"),
         (volume.disputed, "several people used it, and no administrator has said whose it is"),
         (volume.name == FILES_VOLUME, "it holds uploaded files, which travel by themselves"),
-        (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each node makes itself"),
+        (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each machine makes itself"),
         (volume.name in MANAGED_VOLUMES, "it holds datasets, which travel by themselves"),
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )

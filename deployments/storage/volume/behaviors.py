@@ -175,9 +175,9 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
     if len(places) != 1:
         raise Refusal(
             "ambiguous" if places else "not_found",
-            f"{len(places) or 'no'} nodes of other sites have a volume {request.name} that is not one person's",
+            f"{len(places) or 'no'} machines of other sites have a volume {request.name} that is not one person's",
             status=409 if places else 404,
-            hint=f"name its node or its id: {DMS} volumes assign NAME --to PERSON --node NODE",
+            hint=f"name its machine or its id: {DMS} volumes assign NAME --to PERSON --node MACHINE",
         )
     row = elsewhere.assign_remote_volume(*places.pop(), owner, request.new_name or request.name)
     return _build_volume_item(row, collect_volume_references([row], call.invoker)[row.pk])
@@ -212,7 +212,7 @@ def resolve_requested_volume(call: Call, request: VolumeInfoRequest) -> Volume:
             "ambiguous",
             f"several volumes are called {request.name}: those of {places}",
             status=409,
-            hint=f"choose one by its node, its owner or its id, as in {DMS} volumes show NAME --id {matches[0].pk}",
+            hint=f"choose one by its machine, its owner or its id, as in {DMS} volumes show NAME --id {matches[0].pk}",
         )
     return matches[0]
 

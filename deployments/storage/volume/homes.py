@@ -41,9 +41,9 @@ from node.workers.selectors import is_node_worker_lost
 
 # No node has this peer id, so a request with it gets no bid.
 NOWHERE: Final = "nowhere"
-ELSEWHERE_HINT: Final = "name another node with `peer`, or give the volume another name"
+ELSEWHERE_HINT: Final = "name another machine with `peer`, or give the volume another name"
 STRANDED_HINT: Final = (
-    "wait for that node; or to begin with empty volumes, name another with `peer` in place of `restore`"
+    "wait for that machine; or to begin with empty volumes, name another with `peer` in place of `restore`"
 )
 
 
@@ -95,7 +95,7 @@ class VolumeHomes:
             peers = dict.fromkeys(volumes[0].node for volumes in self.copies.values())
             choices = " or ".join(f"{node.peer_id} ({node.name})" for node in peers)
             hint = f"set `peer` to {choices}; the volumes that are not there begin empty"
-            return Reason("volume", f"no node has all of its volumes: {spread}", path, hint=hint)
+            return Reason("volume", f"no machine has all of its volumes: {spread}", path, hint=hint)
         for copy in self.list_copies_on(self.peer):
             if copy.missing_at:
                 text = f"the files of the volume {format_volume_label(copy)} on {copy.node.name} are gone"
@@ -299,7 +299,7 @@ def _pin_to_volume_homes(
         )
         reason = Reason(
             "volume",
-            f"its volumes are on the node {home.name}" + (f", but {wrong.message}" if wrong else ""),
+            f"its volumes are on the machine {home.name}" + (f", but {wrong.message}" if wrong else ""),
             f"nodes.{node.name}.peer",
             hint=("" if wrong else f"wait for {home.name} (--queue); or ")
             + f"to begin with empty volumes, {ELSEWHERE_HINT}",

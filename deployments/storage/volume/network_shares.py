@@ -25,7 +25,7 @@ def require_no_new_network_shares(ensemble: Ensemble, earlier: Iterable[Ensemble
             return
     raise Refusal(
         "network_volume",
-        f"volume {', '.join(sorted(shares))}: `driver_opts` asks for an NFS or CIFS share, which no node mounts",
+        f"volume {', '.join(sorted(shares))}: `driver_opts` asks for an NFS or CIFS share, which no machine mounts",
         status=422,
         hint=MOUNT_SHARE_ON_HOST,
     )

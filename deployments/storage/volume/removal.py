@@ -59,7 +59,7 @@ def delete_volume(row: Volume, caller: Identity | None = None) -> None:
     )
     if users or not all(map(request_volume_deletion, rows)):
         only_later = users.later and not users.allocations
-        named = users.format_names(SHOWN) or "an allocation that has just begun"
+        named = users.format_names(SHOWN) or "a service that has just begun"
         raise Refusal(
             "volume_mounted",
             f"volume {row.name} {'will be' if only_later else 'is'} mounted by {named}",

@@ -146,7 +146,7 @@ def describe_stopping_writer(allocation: Allocation) -> str:
         if shared := wanted & _list_writable_volumes(row.parsed_spec):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.
             same = row.deployment.name == allocation.deployment.name
-            other = f"{row} of {row.deployment.name}" if same else "another deployment"
+            other = f"{row.name} of {row.deployment.name}" if same else "another deployment"
             return f"{other} ({row.deployment_id[:8]}) ends, and leaves {min(shared)}"
     return ""
 

@@ -70,11 +70,11 @@ def drain(
 
 def _describe_drain(response: answers.DrainResponse) -> str:
     if not response["Draining"]:
-        return "the node takes new work again"
+        return "the machine takes new work again"
     if response["Drained"]:
-        return "drained: nothing runs on the node"
+        return "drained: nothing runs on the machine"
     stopping = f", {response['Stopping']} deployments are being stopped" if response["Stopping"] else ""
-    return f"draining: {response['Allocations']} allocations still run{stopping}; {DMS} machines shows when it is done"
+    return f"draining: {response['Allocations']} services still run{stopping}; {DMS} machines shows when it is done"
 
 
 @cli_command(
@@ -103,7 +103,7 @@ def plan(
     on: str,
     own_machines: bool,
 ) -> None:
-    """Invoke /dms/node/deployment/plan. Exit with code 1 if the ensemble cannot be placed now."""
+    """Invoke /dms/node/deployment/plan. Exit with code 1 if the deployment cannot be placed now."""
     if deployment:
         if any((files, profiles, env_files, strict, name, queue, replace, on, own_machines)):
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
@@ -186,7 +186,7 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
             out.print_line(f"price: {price}")
     else:
         out.print_line(
-            "the ensemble cannot be placed"
+            "the deployment cannot be placed"
             + (f" now; {DMS} deploy --queue would wait for free resources" if response["would_queue"] else "")
         )
         print_reasons_table(out, response["reasons"])
@@ -198,5 +198,5 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
 
 
 def _format_planned_ports(ports: answers.PlannedPorts) -> str:
-    dynamic = [f"{ports['dynamic']} chosen by the node"] if ports["dynamic"] else []
+    dynamic = [f"{ports['dynamic']} chosen by the machine"] if ports["dynamic"] else []
     return ", ".join([*map(str, ports["static"]), *dynamic])

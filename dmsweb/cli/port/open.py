@@ -94,7 +94,7 @@ def _select_web_port(session: Session, deployment: str, allocation: str, *, gues
         return candidates[0]
     if not candidates:
         raise Refusal(
-            "no_port", f"neither the image nor the ensemble of {deployment} names a port", hint="give PORT"
+            "no_port", f"neither the image nor the file of {deployment} names a port", hint="give PORT"
         )
     choices = ", ".join(f"{name} {port}" for name, port in candidates[:10])
     raise Refusal(

@@ -230,7 +230,7 @@ async def _read_header(output: AsyncIterator[tuple[str, bytes]]) -> Mapping[str,
             break
     else:
         raise Refusal(
-            "exec_failed", buffers["stderr"].decode(errors="replace")[-300:] or "the node gave no answer"
+            "exec_failed", buffers["stderr"].decode(errors="replace")[-300:] or "the machine gave no answer"
         )
     match json.loads(buffers["stdout"]):
         case {"error": {"code": str(code), "detail": str(detail)}}:

@@ -169,7 +169,7 @@ class PriceCriterion(Preference):
 class DistanceCriterion(Preference):
     """Nearer is better."""
 
-    name, about = "rtt", "its round trip to the orchestrator"
+    name, about = "rtt", "its round trip to the managing site"
 
     def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the round trip, from 0 to 1 for ever longer ones."""

@@ -207,7 +207,7 @@ def _judge_executors(allowed: list[str], facts: WorkRequestFacts) -> Iterable[Re
     for executor in sorted(facts.executors - set(allowed)):
         yield Reason(
             "preferences.executors",
-            f"the owner of this node does not allow the executor {executor}",
+            f"the owner of this machine does not allow the executor {executor}",
             needed=executor,
             available=", ".join(allowed),
             hint=f"use {' or '.join(allowed)}",
@@ -231,7 +231,7 @@ def _judge_percent(percent: float, facts: WorkRequestFacts) -> Iterable[Reason]:
         if getattr(total, attribute) > limit:
             yield Reason(
                 "preferences.owner_share",
-                f"{name}: one owner may use at most {percent:g} % of this node",
+                f"{name}: one owner may use at most {percent:g} % of this machine",
                 name,
                 needed=show(getattr(total, attribute)),
                 available=show(limit),
@@ -253,11 +253,11 @@ def _judge_price(setting: Mapping[str, str], facts: WorkRequestFacts) -> Iterabl
     if offered is None or offered.currency != min_price.currency or offered.amount < min_price.amount:
         yield Reason(
             "preferences.min_price",
-            "the offered price is below the lowest price per hour of this node",
+            "the offered price is below the lowest price per hour of this machine",
             "metadata.price",
             needed=str(min_price),
             available=str(offered) if offered else "no price offered",
-            hint=f'set it in the ensemble: metadata: {{price: "{min_price}"}}',
+            hint=f'set it in the file: metadata: {{price: "{min_price}"}}',
         )
 
 
@@ -271,9 +271,9 @@ def _judge_contracts(required: bool, facts: WorkRequestFacts) -> Iterable[Reason
     if required and facts.foreign and not facts.under_contract:
         yield Reason(
             f"preferences.{CONTRACTS}",
-            "this node runs work of other sites only under a contract",
+            "this machine runs work of other sites only under a contract",
             "contracts",
-            hint="sign a contract with its site, and name that in the ensemble: contracts: {NAME: {did: DID}}",
+            hint="sign a contract with its site, and name that in the file: contracts: {NAME: {did: DID}}",
         )
 
 
@@ -294,10 +294,10 @@ def _judge_owners(setting: Mapping[str, list[str]], facts: WorkRequestFacts) -> 
     if denied or (setting["allow"] and facts.owner not in setting["allow"]):
         yield Reason(
             "preferences.owners",
-            "this node does not accept work of this owner",
+            "this machine does not accept work of this owner",
             available="this owner is denied" if denied else "only listed owners",
             needed=facts.owner,
-            hint="ask the node's owner",
+            hint="ask the machine's owner",
         )
 
 
@@ -377,7 +377,7 @@ def _judge_hours(setting: Hours, facts: WorkRequestFacts) -> Iterable[Reason]:
     local = facts.now.astimezone(_parse_time_zone(setting["zone"]))
     yield Reason(
         "preferences.opening_hours",
-        "outside the opening hours of this node",
+        "outside the opening hours of this machine",
         needed=f"{opening:%a %H:%M} {setting['zone']}" if opening else "an opening hour",
         available=f"{local:%a %H:%M} {setting['zone']}",
         hint="deploy during the opening hours, or with --queue",
@@ -429,7 +429,7 @@ def _judge_guest_hours(setting: Hours, facts: WorkRequestFacts) -> Iterable[Reas
     local = facts.now.astimezone(_parse_time_zone(setting["zone"]))
     yield Reason(
         "preferences.guest_hours",
-        "this node is for its owners now",
+        "this machine is for its owners now",
         needed=f"{opening:%a %H:%M} {setting['zone']}" if opening else "an hour for guests",
         available=f"{local:%a %H:%M} {setting['zone']}",
         hint="deploy with --queue",

@@ -86,4 +86,4 @@ class FirewallStatus:
         """The consequence of a firewall that is absent, otherwise empty."""
         if self.waived:
             return "guests reach this machine and its network"
-        return "the node declines containers and virtual machines of guests" if self.absent else ""
+        return "the machine declines containers and virtual machines of guests" if self.absent else ""

@@ -82,10 +82,10 @@ def _describe_obstacle(wanted: Sequence[Gpu], offer: Gpu, supply: GpuSupply) -> 
         return "its owner uses", ""
     rests = (gpu for gpu in supply.unreserved if gpu.identity == offer.identity)
     if any(supply.fits(demand, rest) for rest in rests for demand in set(wanted)):
-        return "it cannot also have", " (an allocation has GPUs of one vendor, each as it is asked for)"
+        return "it cannot also have", " (a service has GPUs of one vendor, each as it is asked for)"
     if state and state.status is GpuStatus.HELD:
         return "other work holds", ""
-    return "allocations before it take", ""
+    return "services before it take", ""
 
 
 def _describe_demands(wanted: Sequence[Gpu]) -> str:

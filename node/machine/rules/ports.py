@@ -158,7 +158,7 @@ def _build_conflict_hint(port: int, held: Collection[int], allowed: PortRange) -
     if port in held:
         hint = f"end what has it, or {hint}"
     if port not in allowed:
-        hint += f"; the node's owner sets the range: {DMS} machines preferences"
+        hint += f"; the machine's owner sets the range: {DMS} machines preferences"
     return hint
 
 

@@ -218,7 +218,7 @@ def _build_not_onboarded_reason() -> Reason:
     return Reason(
         "onboarding",
         refusal.detail,
-        needed="an onboarded machine",
-        available="nothing is onboarded",
+        needed="a machine that offers resources",
+        available="nothing is offered",
         hint=refusal.hint,
     )

@@ -80,7 +80,7 @@ def require_machine_usage(node: Node) -> MachineUsage:
             "not_measured",
             f"the usage of {node.name} has not been measured yet",
             status=503,
-            hint="try again when the worker of that node runs",
+            hint="try again when the worker of that machine runs",
         )
     return MachineUsage.parse(document)
 

@@ -167,11 +167,12 @@ def list_draining_reasons(node: Node) -> tuple[Reason, ...]:
     return (
         Reason(
             "draining",
-            f"the node has accepted no new work since {since}"
+            f"the machine has accepted no new work since {since}"
             + (f": {node.drain_reason}" if node.drain_reason else ""),
-            needed="a node that accepts work",
+            needed="a machine that accepts work",
             available=f"{node.name} is being drained",
-            hint=f"wait in the queue (--queue), or ask the node's owner to end the drain: {DMS} machines drain --off",
+            hint=f"wait in the queue (--queue), or ask the machine's owner to end the drain: "
+            f"{DMS} machines drain --off",
         ),
     )
 

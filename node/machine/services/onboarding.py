@@ -165,7 +165,7 @@ def offboard_machine(call: Call) -> None:
         if lines:
             raise Refusal(
                 "work_is_running",
-                f"{len(lines)} allocations hold resources of this machine: "
+                f"{len(lines)} services hold resources of this machine: "
                 + ", ".join(to_public_allocation_id(line.allocation_id) for line in lines[:20]),
                 status=409,
                 hint="shut their deployments down first",

@@ -217,7 +217,8 @@ class PortAllocator:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
             deployment, _, name = to_public_allocation_id(row.allocation_id).partition("_")
-            return f"allocation {name} of deployment {deployment[:SHORT_ID_LENGTH]}" if name else "a bid"
+            service = name.rpartition(".")[2]
+            return f"service {service} of deployment {deployment[:SHORT_ID_LENGTH]}" if name else "a bid"
         if not self._own or not is_local_node(self.node.pk):
             return ""
         if port in self._site_ports:
@@ -244,7 +245,7 @@ class PortAllocator:
             port_list = ", ".join(map(str, ports))
             raise Refusal(
                 "ports_not_available",
-                f"cannot allocate port {port_list}: another allocation has just reserved one of them",
+                f"cannot allocate port {port_list}: another service has just reserved one of them",
                 status=409,
                 hint="try again",
             ) from None

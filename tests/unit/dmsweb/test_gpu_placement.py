@@ -85,7 +85,7 @@ def test_gpu_request_is_granted_the_matching_cards(pc, name, wanted, granted):
         ("two unlike cards", "L4:2", "2 GPUs (L4) wanted, 1 free; NVIDIA L40S is another GPU"),
         ("laptop", "24GB", "1 GPU (24 GB) wanted, 0 free; NVIDIA GeForce RTX 4060 Laptop GPU offers 8 GiB"),
         ("laptop", "NVIDIA GeForce RTX 4060", "Laptop GPU is another GPU"),
-        ("two vendors", 2, "an allocation has GPUs of one vendor"),
+        ("two vendors", 2, "a service has GPUs of one vendor"),
         ("old driver", [{"min_cuda": 12}], "has CUDA 11.4 with driver 470.256.02"),
         ("old driver", [{"min_compute_capability": 7.5}], "has compute capability 6.1"),
         ("AMD", [{"min_cuda": 12}], "has no CUDA"),

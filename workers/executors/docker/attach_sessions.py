@@ -29,7 +29,7 @@ class StdinSession:
 
     def __init__(self, engine: Engine, document: Container) -> None:
         if not (document.get("Config") or {}).get("OpenStdin"):
-            detail = "its standard input is closed: an ensemble opens it with `stdin_once: true`"
+            detail = "its standard input is closed: `stdin_once: true` in its file opens it"
             raise ExecutorError(Cause.START_FAILED, detail)
         path = f"/containers/{quote(str(document['Id']))}/attach?stream=1&{self.streams}"
         self._connection, self._buffered = open_hijacked_stream(engine, path, {})
@@ -76,7 +76,7 @@ class ConsoleSession(StdinSession):
     def __init__(self, engine: Engine, document: Container, command: ExecCommand) -> None:
         if not (document.get("Config") or {}).get("Tty"):
             raise ExecutorError(
-                Cause.START_FAILED, "it has no terminal: an ensemble gives one with `tty: true`"
+                Cause.START_FAILED, "it has no terminal: `tty: true` in its file gives it one"
             )
         super().__init__(engine, document)
         self._engine, self._container = engine, str(document["Id"])

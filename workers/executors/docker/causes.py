@@ -131,7 +131,7 @@ def _explain_stop_signal(engine: Engine, end: ContainerEnd) -> tuple[Cause, str]
     if engine_started_at and spans_engine_start(engine_started_at, end.started_at, end.ended_at):
         return _build_restart_cause(engine_started_at)
     if end.exit_code == 0:
-        return Cause.KILLED, "it exited with code 0 after a stop signal that did not come from this node"
+        return Cause.KILLED, "it exited with code 0 after a stop signal that did not come from this machine"
     return None
 
 

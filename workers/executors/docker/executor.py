@@ -594,7 +594,7 @@ class DockerExecutor(BaseExecutor):
         """Build the node's own images if they are missing, so that no deployment has to wait for that."""
         with (
             hold_file_lock(self._image_lock),
-            self._engine.translate_errors("building the node's own images"),
+            self._engine.translate_errors("building the machine's own images"),
         ):
             base_image.build_missing_base_images(
                 self._engine.client(), timeout_s=NUMBERS.docker_pull_timeout_s

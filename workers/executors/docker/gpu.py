@@ -118,7 +118,7 @@ def build_gpu_options(
         return {}
     vendors = {str(gpu.get("vendor", "")).upper() for gpu in gpus}
     if len(vendors) > 1:
-        detail = f"an allocation cannot have GPUs of several vendors ({', '.join(sorted(vendors))}); ask for one vendor"
+        detail = f"a service cannot have GPUs of several vendors ({', '.join(sorted(vendors))}); ask for one vendor"
         raise ExecutorError(Cause.START_FAILED, detail)
     vendor = vendors.pop()
     if "NVIDIA" in vendor:

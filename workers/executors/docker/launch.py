@@ -36,6 +36,7 @@ from workers.executors.docker.rules.limits import (
     parse_refused_limits,
 )
 from workers.executors.docker.rules.selinux import relabel_binds
+from workers.executors.docker.rules.state import strip_runtime_prefixes
 from workers.executors.docker.starting import initial_files, network_connections, subpaths, updates, volumes
 from workers.executors.docker.starting.file_copier import ContainerFileCopier
 from workers.executors.docker.starting.resumptions import (
@@ -441,10 +442,11 @@ class ContainerLaunch:
                     )
                     detail = f"a port is already in use on this machine: {port_users or text}"
                     raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+                detail = strip_runtime_prefixes(text)
                 if is_leftover_error(text):
-                    raise LeftOverError(Cause.START_FAILED, text, transient=True) from error
+                    raise LeftOverError(Cause.START_FAILED, detail, transient=True) from error
                 is_disk_full = "no space left on device" in text.lower()
-                raise ExecutorError(Cause.START_FAILED, text, transient=is_disk_full) from error
+                raise ExecutorError(Cause.START_FAILED, detail, transient=is_disk_full) from error
 
     def _start_behind_firewall(self, container: str) -> None:
         if self._attached:

@@ -36,7 +36,7 @@ _CACHED = re.compile(r"\s*(\S+) \(\S*,(?:x86-64|AArch64)\S*?(?:,[^)]*)?\) => (/\
 SHARED: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools")
 NEEDED: Final = ("nvidiactl", "nvidia-uvm")
 WSL_FOLDER: Final = "/usr/lib/wsl"
-HELP: Final = "install nvidia-container-toolkit on the node"
+HELP: Final = "install nvidia-container-toolkit on the machine"
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +169,7 @@ def has_toolkit(runtimes: Sequence[str]) -> bool:
 def build_jetson_options(runtimes: Sequence[str]) -> HostConfig:
     """Return the members of HostConfig that give a Jetson's GPU. Its toolkit works only as the engine's runtime."""
     if "nvidia" not in runtimes:
-        detail = "a Jetson's GPU needs the runtime nvidia; run `nvidia-ctk runtime configure` on the node"
+        detail = "a Jetson's GPU needs the runtime nvidia; run `nvidia-ctk runtime configure` on the machine"
         raise ExecutorError(Cause.START_FAILED, detail)
     if runtimes[0] not in ("runc", "nvidia"):  # the node's owner has chosen it to confine containers
         raise ExecutorError(Cause.START_FAILED, f"the runtime {runtimes[0]} cannot give the GPU of a Jetson")

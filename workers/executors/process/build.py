@@ -56,7 +56,7 @@ def validate_sandbox_request(request: ExecutionRequest) -> None:
         problems.append("a sandboxed process cannot have GPUs: use the docker executor")
     if request.workload.image:
         problems.append(
-            "a sandboxed process uses the node's own programs, not an image: use the docker executor"
+            "a sandboxed process uses the machine's own programs, not an image: use the docker executor"
         )
     if request.workload.user not in ("", "nobody", str(INNER_ID)):
         problems.append("a sandboxed process runs as nobody: leave `user` out")

@@ -94,7 +94,7 @@ class ProcessExecutor(BaseExecutor):
             detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
             raise ExecutorError(Cause.CONFINEMENT, detail)
         if available.unlimited and request.of_other_site:
-            raise ExecutorError(Cause.CONFINEMENT, "this node runs sandboxes only for its own site")
+            raise ExecutorError(Cause.CONFINEMENT, "this machine runs sandboxes only for its own site")
         return available
 
     def _start(self, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> Execution:

@@ -84,7 +84,9 @@ class SandboxedVmExecutor(ProcessExecutor):
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command through the guest agent."""
         if command.files or command.attach or not command.argv:
-            detail = "without Docker on the node, a virtual machine's console can only be read; commands work"
+            detail = (
+                "without Docker on the machine, a virtual machine's console can only be read; commands work"
+            )
             raise ExecutorError(Cause.START_FAILED, detail)
         return AgentCommand(self._build_agent(execution_id), command)
 
@@ -115,7 +117,7 @@ def _build_sandbox_request(request: ExecutionRequest) -> ExecutionRequest:
     """Return the request for the sandbox with the guest."""
     if request.ports or request.workload.expose:
         detail = (
-            "a virtual machine has no network on this node, because Docker is missing: leave its ports out"
+            "a virtual machine has no network on this machine, because Docker is missing: leave its ports out"
         )
         raise ExecutorError(Cause.START_FAILED, detail)
     seed, kept = dict(build_cloud_init_seed(request)), keeps_disks(request)

@@ -74,9 +74,7 @@ class ImageBuilder:
         lock = self._running[name]
         while not lock.acquire(timeout=WAIT_S):
             if request.cancelled():
-                raise ExecutorError(
-                    Cause.STOPPED, "cancelled while another allocation was building its image"
-                )
+                raise ExecutorError(Cause.STOPPED, "cancelled while another service was building its image")
         try:
             yield
         finally:

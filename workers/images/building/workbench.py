@@ -381,7 +381,7 @@ class Workbench:
         if state.get("OOMKilled"):
             limit_mib = max(self._request.ram_limit_bytes, self._request.ram_bytes) >> 20
             raise _build_error(
-                f"a command needs more memory than the {limit_mib} MiB that the allocation may use"
+                f"a command needs more memory than the {limit_mib} MiB that the service may use"
             )
         if code := int(state.get("ExitCode") or 0):
             raise _build_error(f"a command ended with code {code}")

@@ -96,5 +96,5 @@ class FirewallStore:
         except OSError as error:
             with suppress(OSError):
                 temporary.unlink()
-            detail = f"the node could not store a file of its firewall: {error}"
+            detail = f"the machine could not store a file of its firewall: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error

@@ -40,7 +40,7 @@ ENGINE_HINT: Final = (
     "The firewall needs Docker Engine, or Podman as root, on a Linux kernel with nftables. "
     "Restart the engine if a program has removed its rules. Under WSL2, run in Windows: wsl --update"
 )
-OTHERS_HINT: Final = "Look for a program that removes or overrules the node's table: nft list ruleset"
+OTHERS_HINT: Final = "Look for a program that removes or overrules the machine's table: nft list ruleset"
 
 
 class FirewallVerifier:
@@ -128,7 +128,7 @@ class FirewallVerifier:
         with self._table.hold_lock():
             if self._table.watchdog.count_refused_packets() <= before:
                 return FirewallVerification(
-                    False, "the packets of a test guest do not pass the node's rules", OTHERS_HINT
+                    False, "the packets of a test guest do not pass the machine's rules", OTHERS_HINT
                 )
         return FirewallVerification(True)
 

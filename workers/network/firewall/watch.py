@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 FAILURES_MAX: Final = 2
 # Starts do not repeat a failed proof that is younger.
 FRESH_S: Final = 10.0
-STOPPED: Final = "the node has stopped it, because its firewall cannot be loaded"
+STOPPED: Final = "the machine has stopped it, because its firewall cannot be loaded"
 NOT_LOADED_HINT: Final = "The node tries again every few seconds."
 
 
@@ -83,7 +83,7 @@ class FirewallWatch:
         if _reload_status(node).state is not State.HOLDS:
             # The cause is the owner's business: it would tell a guest where the machine is weak.
             detail = (
-                f"the firewall of this node does not hold; {DMS} doctor on {node.name} tells its owner why"
+                f"the firewall of this machine does not hold; {DMS} doctor on {node.name} tells its owner why"
             )
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 

@@ -203,7 +203,7 @@ class Bridges:
 
 
 def _build_subnet_error(
-    network: Network, reason: str, hint: str = "choose another subnet, or leave the choice to the node"
+    network: Network, reason: str, hint: str = "choose another subnet, or leave the choice to the machine"
 ) -> ExecutorError:
     detail = f"the network {network.name} cannot have the subnet {network.subnet}: {reason}; {hint}"
     return ExecutorError(Cause.START_FAILED, detail)

@@ -76,7 +76,7 @@ class MachineShareStore:
             temporary.write_text(part.model_dump_json())
             temporary.replace(self._folder / deployment_id)
         except OSError as error:
-            detail = f"the node could not store its part of the private network: {error}"
+            detail = f"the machine could not store its part of the private network: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
 
     def drop(self, deployment_id: str) -> None:

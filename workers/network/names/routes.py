@@ -75,4 +75,7 @@ def describe_guest_subnet_problem(subnet: IPv4Network) -> str:
     pool = get_fallback_pool()
     if subnet.subnet_of(pool) and subnet.prefixlen >= POOL_PREFIX:
         return ""
-    return f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, which is this node's {POOL_VARIABLE}"
+    return (
+        f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, "
+        f"which is this machine's {POOL_VARIABLE}"
+    )

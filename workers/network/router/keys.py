@@ -81,7 +81,7 @@ class RouterIdentityStore:
             temporary.write_text(json.dumps(asdict(identity)))
             temporary.replace(file)
         except OSError as error:
-            detail = f"the node could not store the key of a router: {error}"
+            detail = f"the machine could not store the key of a router: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
 
     def drop(self, deployment_id: str) -> None:

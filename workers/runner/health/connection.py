@@ -55,9 +55,9 @@ def require_local_bridge(address: str) -> str:
     try:
         ip = ipaddress.IPv4Address(address)
     except ValueError:
-        raise ForeignAddressError("the allocation has no address of its own") from None
+        raise ForeignAddressError("the service has no address of its own") from None
     if ip.is_loopback or ip.is_multicast or ip.is_unspecified or ip.is_link_local:
-        raise ForeignAddressError(f"{address} cannot be the address of an allocation")
+        raise ForeignAddressError(f"{address} cannot be the address of a service")
     bridge = ""
     for name, entries in psutil.net_if_addrs().items():
         for entry in entries:

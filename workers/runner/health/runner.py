@@ -217,7 +217,7 @@ class HealthCheckRunner:
             except ExecutorError as error:
                 return HealthCheckResult(None, f"not checked: {error.detail}")
             if execution.state is not ExecutionState.RUNNING:
-                return HealthCheckResult(None, "not checked: the allocation does not run")
+                return HealthCheckResult(None, "not checked: the service does not run")
             watched.address = execution.priv_addr
             watched.address_until = self._clock() + NUMBERS.health_address_kept_s
         outcome = run_health_check(

@@ -120,7 +120,7 @@ def run_results_action(
         own, _ = reader.inspect_path(path)
         top = get_archive_name(arguments[0]) if path else "."
         return own | {"name": top}, reader.pack_path(path, top)
-    raise FileOperationError("ended", "the allocation has ended, so its files can only be read")
+    raise FileOperationError("ended", "the service has ended, so its files can only be read")
 
 
 def serve_results_request(document: FileRequest, out: ProgramOutput) -> None:

@@ -28,7 +28,9 @@ def open_folder_files(folder: Path, command: ExecCommand) -> Terminal:
 def open_stored_results(allocation: Allocation, command: ExecCommand, *omissions: str) -> Terminal:
     """Read the results that were kept at the end of an allocation. `omissions` tells more about what is missing."""
     if has_pending_results(allocation, timezone.now()):
-        detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
+        detail = (
+            f"the results of {allocation.name} are still on their way to this site: try again in a moment"
+        )
     elif path := find_results_archive(allocation):
         missing = load_recorded_results(allocation).list_losses_below(command.argv[0]) if command.argv else []
         return FileProcess(
@@ -36,7 +38,7 @@ def open_stored_results(allocation: Allocation, command: ExecCommand, *omissions
             RESULTS_PROGRAM,
         )
     elif lost := load_recorded_results(allocation).left_out:
-        detail = f"the results of {allocation} are missing: {'; '.join(lost)}"
+        detail = f"the results of {allocation.name} are missing: {'; '.join(lost)}"
     else:
-        detail = f"{allocation} has ended and has left no results: its ensemble names them with `results`"
+        detail = f"{allocation.name} has ended and has left no results: its file names them with `results`"
     raise ExecutorError(Cause.GONE, detail)

@@ -142,7 +142,7 @@ class ReservedSpace(Space):
             while not select.select([self._connection], [], [], ALIVE_S)[0]:
                 self._alive()
             if not (data := self._connection.recv(1 << 16)):
-                raise FileOperationError("failed", "the node could not reserve disk space; try again")
+                raise FileOperationError("failed", "the machine could not reserve disk space; try again")
             line += data
         return line
 

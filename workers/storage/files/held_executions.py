@@ -79,7 +79,9 @@ def expire_held_executions(node: Node, now: datetime) -> None:
     for row in expired:
         left = load_recorded_results(row)
         omissions = [text for text in left.left_out if not parse_retained_path(text)]
-        record_results(row, replace(left, left_out=(*omissions, "the node no longer keeps what is missing")))
+        record_results(
+            row, replace(left, left_out=(*omissions, "the machine no longer keeps what is missing"))
+        )
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 
 

@@ -287,7 +287,7 @@ def fetch_bundle_and_run(
                     # The tree of another version may have taken shared chunks. The next round finds them there.
                     with suppress(MissingChunkError):
                         store.commit_bundle(digest)
-    raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
+    raise Refusal("files_missing", "too many chunks are damaged: the disk of this machine may be faulty")
 
 
 @contextmanager

@@ -260,7 +260,7 @@ class ResultsWriter:
             self._disk_checked_at = now
             free = measure_free_bytes(self._path.parent)
             if free is not None and free - size < NUMBERS.home_min_free_bytes:
-                self._limit_reason = "the disk of the node is full"
+                self._limit_reason = "the disk of the machine is full"
                 return False
         return True
 

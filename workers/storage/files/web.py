@@ -62,7 +62,7 @@ class PublicAddressBackend(httpcore.SyncBackend):
                 "private_address",
                 f"{host} has the address {addresses[0]}, which is not public",
                 status=403,
-                hint=f"the node's owner can allow it: {ALLOWED_VARIABLE}={host}",
+                hint=f"the machine's owner can allow it: {ALLOWED_VARIABLE}={host}",
             )
         for address in usable[:-1]:
             try:

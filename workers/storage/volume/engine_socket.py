@@ -25,7 +25,7 @@ def resolve_engine_socket() -> Path:
         engine.client().close()  # of several engines, the node uses the first that answers
         address = engine.address
     if not address.startswith(UNIX):
-        detail = "this node reaches its container engine over the network, so it has no socket to mount"
+        detail = "this machine reaches its container engine over the network, so it has no socket to mount"
         raise ExecutorError(Cause.START_FAILED, f"{detail}; give the workload a DOCKER_HOST of its own")
     return Path(address.removeprefix(UNIX))
 

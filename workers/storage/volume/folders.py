@@ -198,7 +198,7 @@ def _prepare_mount(
 ) -> Mount:
     kind = str(volume.get("type") or "local")
     if kind != "local":
-        detail = f"volume type {kind!r} is not supported on this node; use type: local with a name as src"
+        detail = f"volume type {kind!r} is not supported on this machine; use type: local with a name as src"
         raise ExecutorError(Cause.START_FAILED, detail)
     source = str(volume.get("src") or volume.get("name") or "")
     destination = str(volume.get("mount_destination") or f"/{volume.get('name', '')}")
@@ -313,12 +313,14 @@ def _resolve_source(
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     if any(own.is_relative_to(resolved) or resolved.is_relative_to(own) for own in (home, home.resolve())):
-        detail = f"volume source {source!r} contains the node's own files ({home}), which no allowance covers"
+        detail = (
+            f"volume source {source!r} contains the machine's own files ({home}), which no allowance covers"
+        )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     if os.environ.get(IN_CONTAINER) and _is_in_image(resolved):
         # The engine would mount the machine's path of this name, whose links nobody has checked.
         detail = (
-            f"volume source {source!r} is outside the folders that this node's containers can see; "
+            f"volume source {source!r} is outside the folders that this machine's containers can see; "
             "its operator must mount it into the worker at the same path"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
@@ -329,7 +331,7 @@ def _resolve_source(
         with suppress(OSError):
             resolved.mkdir(parents=True, exist_ok=True)
     if not resolved.exists():
-        raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this node")
+        raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this machine")
     return resolved
 
 

@@ -39,7 +39,7 @@ async def _dial_from_container(
 ) -> socket.socket:
     if not allocation.abilities.dials_from_inside:
         raise OpenFailedError(
-            "no_network", f"{allocation} is no container, so nothing can connect from inside it"
+            "no_network", f"{allocation.name} is no container, so nothing can connect from inside it"
         )
     try:
         return await asyncio.to_thread(
@@ -48,7 +48,7 @@ async def _dial_from_container(
     except (ExecutorError, OSError) as error:
         reason = error.detail if isinstance(error, ExecutorError) else error.strerror
         raise OpenFailedError(
-            "no_answer", f"{allocation} cannot reach port {port} of {host}: {reason}"
+            "no_answer", f"{allocation.name} cannot reach port {port} of {host}: {reason}"
         ) from None
 
 
@@ -58,21 +58,23 @@ async def _connect_to_port(
     try:
         return await _open_socket(executor, execution, port)
     except ForeignAddressError:
-        text = f"{allocation} has no network of its own on this node, so its ports cannot be reached"
+        text = f"{allocation.name} has no network of its own on this machine, so its ports cannot be reached"
         raise OpenFailedError("no_network", text) from None
     except ConnectionRefusedError:
         if advice := await asyncio.to_thread(
             describe_loopback_listener, executor, execution.execution_id, port
         ):
-            raise OpenFailedError("only_loopback", f"port {port} of {allocation} {advice}") from None
-        raise OpenFailedError("port_closed", f"nothing listens on port {port} of {allocation}") from None
+            raise OpenFailedError("only_loopback", f"port {port} of {allocation.name} {advice}") from None
+        raise OpenFailedError("port_closed", f"nothing listens on port {port} of {allocation.name}") from None
     except ExecutorError as error:
         raise OpenFailedError(
-            "no_answer", f"port {port} of {allocation} cannot be reached: {error.detail}"
+            "no_answer", f"port {port} of {allocation.name} cannot be reached: {error.detail}"
         ) from None
     except OSError as error:  # also TimeoutError
         reason = error.strerror or f"no answer within {NUMBERS.open_timeout_s:g} s"
-        raise OpenFailedError("no_answer", f"port {port} of {allocation} does not answer: {reason}") from None
+        raise OpenFailedError(
+            "no_answer", f"port {port} of {allocation.name} does not answer: {reason}"
+        ) from None
 
 
 async def _open_socket(executor: Executor, execution: Execution, port: int) -> socket.socket:

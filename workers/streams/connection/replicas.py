@@ -309,7 +309,7 @@ class ReplicaConnector:
 async def connect_to_instance(instance: str, port: int, factory: Factory, host: str = "") -> Connected:
     """Connect a protocol to a port of one instance, or from it to `host`, or raise OpenFailedError."""
     if WORKER_INTERFACES.connections is None:
-        raise OpenFailedError("open_unavailable", "this process cannot connect to allocations")
+        raise OpenFailedError("open_unavailable", "this process cannot connect to services")
     return await WORKER_INTERFACES.connections.open(instance, port, factory, host)
 
 

@@ -46,11 +46,11 @@ def _resolve_connector(allocation_id: str) -> Connect:
     """
     allocation = load_allocation_with_node(allocation_id)
     if allocation.status != Allocation.Status.RUNNING:
-        raise OpenFailedError("allocation_not_running", f"allocation {allocation} is {allocation.status}")
+        raise OpenFailedError("allocation_not_running", f"{allocation.name} is {allocation.status}")
     if load_allocation_site(allocation):
         return partial(connect_at_site, allocation)
     if not allocation.abilities.accepts_connections:
-        raise OpenFailedError("no_network", f"{allocation} runs in a sandbox, which has no network")
+        raise OpenFailedError("no_network", f"{allocation.name} runs in a sandbox, which has no network")
     if is_sibling_node(allocation.node):
         return partial(_connect_at_node, allocation)
     try:
@@ -58,10 +58,10 @@ def _resolve_connector(allocation_id: str) -> Connect:
         execution = executor.inspect(execution_id)
     except ExecutorError as error:
         raise OpenFailedError(
-            "allocation_not_running", f"{allocation} does not run: {error.detail}"
+            "allocation_not_running", f"{allocation.name} does not run: {error.detail}"
         ) from None
     if execution.state is not ExecutionState.RUNNING:
-        raise OpenFailedError("allocation_not_running", f"{allocation} does not run at the moment")
+        raise OpenFailedError("allocation_not_running", f"{allocation.name} does not run at the moment")
     return partial(connect_to_local_container, allocation, executor, execution)
 
 

@@ -203,7 +203,7 @@ class AllocationLogs:
             earlier = [number for number in attempts if number < allocation.attempt]
             wanted = earlier[-1] if earlier else 0
         if wanted not in attempts:
-            available = ", ".join(map(str, attempts)) or "none, as the allocation has not started yet"
+            available = ", ".join(map(str, attempts)) or "none, as the service has not started yet"
             which = f"attempt {query.attempt}" if query.attempt > 0 else "an attempt before this one"
             raise Refusal(
                 "not_found",
@@ -302,7 +302,7 @@ def _stream_until_node_lost(chunks: Iterator[bytes], notify: NoticeCallback | No
     try:
         yield from chunks
     except NodeAwayError:
-        lost = build_broken_notice("the connection to its node was lost")[2]
+        lost = build_broken_notice("the connection to its machine was lost")[2]
         if notify:
             notify(lost)
         yield b"" if notify else b"\n" + lost

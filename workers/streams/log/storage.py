@@ -91,7 +91,7 @@ def read_live_log(
     """
     executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
-        raise ExecutorError(Cause.GONE, "the allocation has not started yet")
+        raise ExecutorError(Cause.GONE, "the service has not started yet")
     covers = load_secret_masks(allocation)
     if query.follow:
         close_database_connection()

@@ -118,9 +118,9 @@ def _find_elsewhere_reason(contracts: Iterable[Contract], now: datetime) -> Reas
     """Return why work does not run on this site. It also waits for a contract that follows the one which it leaves."""
     for row in contracts:
         if not (_find_closed_reason(row, now) and _find_closed_reason(row, now + MIGRATION_LEAD)):
-            reason = f"the ensemble runs under {row}, on {get_site_name(row.site)}"
+            reason = f"the deployment runs under {row}, on {get_site_name(row.site)}"
             return _build_reason(
-                "elsewhere", reason, hint="pin the node with `peer`, or leave `contracts` out"
+                "elsewhere", reason, hint="pin the machine with `peer`, or leave `contracts` out"
             )
     return None
 
@@ -181,10 +181,10 @@ class ContractProviders:
     def explain_barred_site(self, site: str, *, pinned: bool) -> str:
         """Return why a site may not run an ensemble node; empty if it may."""
         barred = self._sites and not pinned and site not in self._sites.values()
-        return "the ensemble names contracts, and none is with this site" if barred else ""
+        return "the deployment names contracts, and none is with this site" if barred else ""
 
     def explain_barred_bid(self, site: str, contract: str, *, pinned: bool) -> str:
         """Return why the bid of a site, which names this contract or none, does not count; empty if it does."""
         if (contract or site in self._sites.values()) and self._sites.get(contract) != site:
-            return "its bid is not under a contract that the ensemble names"
+            return "its bid is not under a contract that the deployment names"
         return self.explain_barred_site(site, pinned=pinned)

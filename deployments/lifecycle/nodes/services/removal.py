@@ -53,12 +53,14 @@ def remove_worker_node(call: Call, *, force: bool) -> int:
     if remaining and not force:
         raise Refusal(
             "work_is_running",
-            f"{len(remaining)} allocations were on {node.name}: "
-            + ", ".join(str(row) for row in remaining[:20]),
+            f"{len(remaining)} services were on {node.name}: "
+            + ", ".join(row.name for row in remaining[:20]),
             status=409,
             hint="wait until it is back; or switch it off, and use Force (--force): "
             "what may move then starts elsewhere, and the other deployments fail",
-            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in remaining),
+            reasons=tuple(
+                Reason("running", f"{row.name} is {row.standing}", row.public_id) for row in remaining
+            ),
         )
     staying = list_unfenced_instances(node)
     for row in remaining:

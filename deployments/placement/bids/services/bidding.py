@@ -149,7 +149,7 @@ def _check_constraints(
         reasons.append(
             Reason(
                 "exclusion",
-                "the ensemble excludes this peer",
+                "the deployment excludes this machine",
                 f"nodes.{requested_node.name}",
                 needed="a peer that is not excluded",
                 available=node.peer_id,
@@ -162,7 +162,7 @@ def _check_constraints(
         reasons.append(
             Reason(
                 "peer",
-                "the ensemble pins it to another peer",
+                "the deployment pins it to another machine",
                 f"nodes.{requested_node.name}.peer",
                 needed=requested_node.peer,
                 available=node.peer_id,
@@ -203,7 +203,7 @@ def _check_constraints(
             and state.get("unlimited")
             and owner.kind == Identity.Kind.PEER
         ):
-            message = "this node runs sandboxes only for its own site"
+            message = "this machine runs sandboxes only for its own site"
             hint = f"{DMS} doctor on {node.name} tells its owner why"
             reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
     for ability, path in requested_node.abilities:
@@ -224,9 +224,9 @@ def _check_platforms(node: Node, requested_node: RequestedNode) -> Iterator[Reas
         if get_abilities(executor).boots_guest:
             yield Reason(
                 "port",
-                "virtual machines have no network on this node, because Docker is missing there",
+                "virtual machines have no network on this machine, because Docker is missing there",
                 path,
-                hint="leave the ports out, or install Docker on the node",
+                hint="leave the ports out, or install Docker on the machine",
             )
     for platform, path in requested_node.platforms:
         if platform == KVM and guests.get("available") and KVM not in (guests.get("platforms") or ()):
@@ -236,10 +236,10 @@ def _check_platforms(node: Node, requested_node: RequestedNode) -> Iterator[Reas
                 path,
                 needed="KVM",
                 available="an emulated processor",
-                hint="leave `kvm` out, or deploy to a node whose page says that it has KVM",
+                hint="leave `kvm` out, or deploy to a machine whose page says that it has KVM",
             )
         if platform == UEFI and guests.get("available") and UEFI not in (guests.get("platforms") or ()):
-            hint = "install it there (Debian, Ubuntu: apt install ovmf), and restart the node"
+            hint = "install it there (Debian, Ubuntu: apt install ovmf), and restart dms on that machine"
             yield Reason(UEFI, "this machine has no UEFI firmware for virtual machines", path, hint=hint)
     for platform, path in requested_node.platforms if architectures else ():
         if (architecture := parse_platform_architecture(platform)) and architecture not in architectures:
@@ -277,18 +277,18 @@ def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any
         return [
             Reason(
                 "location",
-                "this node is at none of the places that the ensemble accepts",
+                "this machine is at none of the places that the deployment accepts",
                 f"nodes.{name}.location.accept",
                 needed=" or ".join(", ".join(map(str, item.values())) for item in accept),
                 available=here,
-                hint=f"the node's owner sets its location: {DMS} machines capability --location",
+                hint=f"the machine's owner sets its location: {DMS} machines capability --location",
             )
         ]
     if any(satisfies(item) for item in reject):
         return [
             Reason(
                 "location",
-                "the ensemble rejects the place of this node",
+                "the deployment rejects the place of this machine",
                 f"nodes.{name}.location.reject",
                 needed="a place that is not rejected",
                 available=here,

@@ -46,6 +46,7 @@ from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.groups import format_group_names
 from node.capability.rules.money import parse_money_or_none
 from node.capability.rules.preferences import get_offline_limit_s
 from node.machine.rules.hardware import UsageDocument
@@ -62,7 +63,7 @@ from node.peers.services.remote_nodes import upsert_remote_node
 
 REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
-EXCLUDED = "the ensemble excludes it"
+EXCLUDED = "the deployment excludes it"
 OWN_MACHINES = "`failure_recovery: restore` works only on the machines of this site"
 PLACING_STATUSES = (states.PREPARING, states.UPDATING)
 
@@ -255,7 +256,7 @@ def select_sites_for_bids(
             needed = ", ".join(f"{feature} needs release {LATER_FEATURES[feature]}" for feature in unknown)
             skipped_sites[peer.did] = f"it runs {runs}, and {needed}"
         elif peer.did not in allowed and not by_others:
-            skipped_sites[peer.did] = f"this site has no token that allows it to call {REQUEST} there"
+            skipped_sites[peer.did] = "it does not lend to this site"
         else:
             target_sites.append(peer.did)
     return target_sites, skipped_sites
@@ -330,7 +331,7 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
         problems.append("its answer has no list of bids")
         bid_documents = []
     elif ensemble.site not in ("", peer.did):  # it may have heard of the request by gossip
-        problems.append("the ensemble is tied to another site")
+        problems.append("the deployment is tied to another site")
         bid_documents = []
     for item in bid_documents[: len(names) * NUMBERS.peer_addresses_max]:
         try:
@@ -344,10 +345,14 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
             problems.append(f"it bids for {response.ensemble_node[:64]}, which was not requested")
             continue
         if response.peer in request.request.get("PeerExclusion", ()):
-            problems.append(f"it bids for {response.ensemble_node}, although the ensemble excludes it")
+            problems.append(
+                f"it bids for {format_group_names([response.ensemble_node])}, although the deployment excludes it"
+            )
             continue
         if names[response.ensemble_node] not in {"", response.peer}:
-            problems.append(f"it bids for {response.ensemble_node}, which is pinned to another peer")
+            problems.append(
+                f"it bids for {format_group_names([response.ensemble_node])}, which is pinned to another machine"
+            )
             continue
         pinned = bool(names[response.ensemble_node])
         if not pinned and response.ensemble_node in restoring:

@@ -17,8 +17,8 @@ from deployments.spec.translate.notes import ComposeSection
 ONLY_IPV4 = "the networks of a deployment have only IPv4 addresses"
 _APART = "no container outside the deployment joins its networks"
 _UNSUPPORTED_REASONS = {
-    "name": f"the node names the network: {_APART}",
-    "labels": "the node's networks have only its own labels",
+    "name": f"the machine names the network: {_APART}",
+    "labels": "the machine's networks have only its own labels",
     "driver_opts": "the network is a bridge with the engine's usual settings",
 }
 _IPAM = frozenset({"driver", "config", "options"})

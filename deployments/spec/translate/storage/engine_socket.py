@@ -16,7 +16,7 @@ API_SOCKET_FIELD: Final = "use_api_socket"
 def record_socket_allowance(notes: TranslationNotes, path: str, mark: SourcePosition) -> None:
     """Note that a service needs the allowance for the socket."""
     message = (
-        "the engine's socket gives the whole machine away, also with :ro: the node's owner must allow it"
+        "the engine's socket gives the whole machine away, also with :ro: the machine's owner must allow it"
     )
     notes.record_difference(path, mark, message, f"{ALLOW}{DOCKER_SOCKET}", needed_allowance=DOCKER_SOCKET)
 

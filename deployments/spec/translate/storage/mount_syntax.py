@@ -12,7 +12,7 @@ from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 
 _FREE_OPTIONS = frozenset({"rw", "ro", "nocopy", "consistent", "cached", "delegated", "rprivate", ""})
-_UNLABELLED = "host paths keep their SELinux labels, and the node labels its own folders"
+_UNLABELLED = "host paths keep their SELinux labels, and the machine labels its own folders"
 
 
 @dataclass(frozen=True, slots=True)

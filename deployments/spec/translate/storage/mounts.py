@@ -115,7 +115,8 @@ class VolumeSources:
                 self.formerly.setdefault(self.declared[name], []).append(before)
             self.external.append(self.declared[name])
             definition.record_difference(
-                "external", "what an external volume holds; on a node it begins empty in the owner's folder"
+                "external",
+                "what an external volume holds; on a machine it begins empty in the owner's folder",
             )
         driver = definition.read_text("driver")
         if driver and driver != "local":
@@ -127,7 +128,7 @@ class VolumeSources:
                 self.declared[name] = posixpath.normpath(device).replace("//", "/")
                 definition.record_difference(
                     "driver_opts",
-                    f"the folder {device[:80]} is the host's: the node's owner must allow it",
+                    f"the folder {device[:80]} is the host's: the machine's owner must allow it",
                     "or leave driver_opts out for a volume in the owner's folder",
                 )
             elif (kind := options.read_text("type").lower()) in _NETWORK_TYPES:
@@ -331,7 +332,7 @@ def _resolve_source(mount: ComposeMount, sources: VolumeSources) -> str | None:
     notes.record_difference(
         path,
         mark,
-        f"{folder[:80]} is kept, but is the host's: the node's owner must allow it",
+        f"{folder[:80]} is kept, but is the host's: the machine's owner must allow it",
         f"{DMS} machines allow {HOST_PATHS} {wanted}, or use a named volume",
         needed_allowance=f"{HOST_PATHS} {wanted}",
     )

@@ -267,7 +267,9 @@ def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
 
 def test_warnings_name_the_volumes_that_a_standby_lacks(three: Three) -> None:
     (warning,) = parse_submitted_file(shop(volumes=DATA)).parsed.all_warnings
-    assert warning.message.startswith("a standby of here will not have what was written to /rows of db: ")
+    assert warning.message.startswith(
+        "a standby of the workload will not have what was written to /rows of db: "
+    )
     deployment = factories.submit_ensemble(three[0], factories.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
     run_until_settled(deployment)
@@ -306,7 +308,7 @@ def test_plan_and_price_count_only_placed_standbys(three: Three) -> None:
     plan = plan_placement(owner=factories.make_owner(), node=three[0], ensemble=shop(redundancy=2))
     assert plan.placeable
     assert [warning.message for warning in plan.warnings] == [
-        "here would have 1 of 2 standbys, as no further machine bids"
+        "the workload would have 1 of 2 standbys, as no further machine bids"
     ]
     reasons = [action.reason for action in preview_launch(plan.trial, timezone.now())]
     assert sum(reason.endswith("bids for a standby of here") for reason in reasons) == 1

@@ -152,7 +152,7 @@ def test_successor_ignores_results_of_an_earlier_placement_unless_it_resumes(gue
 def test_job_with_incomplete_results_is_not_resumed_from_older_ones(node, guest):
     run_job(guest)
     take_back(node)
-    end_attempt(guest, left_out=("1 file of /work/out is missing: the disk of the node is full",))
+    end_attempt(guest, left_out=("1 file of /work/out is missing: the disk of the machine is full",))
     give_back(node)
-    assert deployment_advance(guest.key) == "Failed" and "the disk of the node is full" in guest.job.reason
+    assert deployment_advance(guest.key) == "Failed" and "the disk of the machine is full" in guest.job.reason
     assert guest.row("main").attempt == 1

@@ -145,7 +145,7 @@ def test_work_with_a_volume_on_a_silent_provider_is_not_placed_elsewhere(
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     refused = submit_deployment(here, **mounting(), metadata={"name": "refused"})
     collect_bids(refused)
-    assert again(refused).status == "Failed" and "its volumes are on the node" in refused.reason
+    assert again(refused).status == "Failed" and "its volumes are on the machine" in refused.reason
     tree = mounting() | {"nodes": {"n": {"allocations": ["one"]}}}
     waiting = factories.submit_ensemble(here.node, here.root, tree, name="waiting", queue=True)
     deployment_advance(waiting.pk)

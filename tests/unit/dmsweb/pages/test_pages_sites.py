@@ -361,7 +361,7 @@ def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: SpreadDeplo
 
 def test_large_ensemble_graph_scrolls_and_long_ids_are_shortened(spread: SpreadDeployment) -> None:
     peer_id = "12D3KooWMZuwA9iZck4W1jpbvQrRSe38NTrL4un57NuYfR9xsvfw"
-    reason = {"check": "peer", "message": "pinned to another peer", "needed": peer_id, "available": "none"}
+    reason = {"check": "peer", "message": "pinned to another machine", "needed": peer_id, "available": "none"}
     Deployment.objects.filter(pk=spread.deployment.pk).update(reasons=[reason], status="Failed")
     assert "Nodes and edges of" not in page_of(spread)
     words = section(page_of(spread, tab=""), "reasons")

@@ -22,7 +22,7 @@ from tests.support.deployments.factories import make_allocation, make_ensemble
 pytestmark = pytest.mark.slow
 
 SOURCE = json.dumps(make_ensemble({"web": make_allocation("service")}, metadata={"name": "notebook"}))
-WORDS = "everybody can open port 80 of here.web without a login"
+WORDS = "everybody can open port 80 of web without a login"
 
 
 def ask(people, verb, who="bob", **payload):

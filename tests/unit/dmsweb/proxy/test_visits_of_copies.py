@@ -118,7 +118,7 @@ async def test_stopped_service_refuses_requests_at_once(shop: PublishedService) 
     await run_sync(shop.run, web=make_service())
     await Allocation.objects.aupdate(status="stopped", desired="stop", ended_at=timezone.now())
     answer = await make_visitor().get("/")
-    assert (answer.status_code, answer.text) == (409, "allocation here.web is stopped\n")
+    assert (answer.status_code, answer.text) == (409, "web is stopped\n")
 
 
 async def test_web_address_survives_scaling_and_a_change_of_ensemble_node(shop: PublishedService) -> None:

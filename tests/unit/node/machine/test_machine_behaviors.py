@@ -95,7 +95,7 @@ def test_memory_used_by_own_workloads_can_stay_onboarded(node: Node, probe: Fixe
 def test_offboard_refuses_while_work_runs_and_lists_it(node: Node) -> None:
     onboard(node)
     commit(node, Resources(100, GIB, GIB))
-    with pytest.raises(Refusal, match="1 allocations hold resources of this machine: a") as caught:
+    with pytest.raises(Refusal, match="1 services hold resources of this machine: a") as caught:
         invoke(node, "/dms/node/onboarding/offboard")
     assert caught.value.reasons[0].hint == "./dms stop d1"
     ledger.release_reservations(["a"])

@@ -132,8 +132,8 @@ def test_port_holder_is_shown_only_to_authorized_users(node: Node, monkeypatch: 
     fitting = CapacityChecker(node)
     assert fitting.compute_spare_capacity().ports
     (reason,) = fitting.list_shortages([Resources()], [8001], own=True, asker=ann)
-    assert "allocation here.web of deployment dddddddd" in reason.message
-    assert said(ann, 8001) == "port 8001 is already reserved by allocation here.web of deployment dddddddd"
+    assert "service web of deployment dddddddd" in reason.message
+    assert said(ann, 8001) == "port 8001 is already reserved by service web of deployment dddddddd"
     assert said(bob, 8001) == "port 8001 is already reserved"
     assert said(bob, 8002) == "port 8002 is not free: the process nginx (812) uses it"
     assert said(bob, 8002, own=False) == "port 8002 is not free: something on this machine uses it"

@@ -147,7 +147,7 @@ def test_allowance_can_cover_a_single_device() -> None:
     (refused,) = list_execution_violations(params, (), allowed, path="a")
     assert (refused.path, refused.needed) == (
         "a.execution.params.devices[1]",
-        "the node's allowance devices /dev/sda",
+        "the machine's allowance devices /dev/sda",
     )
     assert "./dms machines allow devices /dev/sda --for NAME" in refused.hint
     config = container.build_container_document(

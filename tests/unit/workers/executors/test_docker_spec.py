@@ -149,6 +149,14 @@ def test_exit_is_classified_by_code_oom_flag_and_error(
     assert state.classify_exit(code, oom=oom, error=error, memory_bytes=1)[0] is cause
 
 
+def test_start_error_omits_the_prefixes_of_the_runtime_layers() -> None:
+    error = (
+        "failed to create task for container: failed to create shim task: "
+        "OCI runtime create failed: runc create failed: unable to find user bob"
+    )
+    assert state.classify_exit(127, oom=False, error=error, memory_bytes=1)[1] == "unable to find user bob"
+
+
 def test_inspect_result_is_parsed_into_state_and_times() -> None:
     document = {
         "State": {

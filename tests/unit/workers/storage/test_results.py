@@ -154,7 +154,7 @@ def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.Monkey
 
 
 def test_copy_reports_only_missing_files_below_its_folder() -> None:
-    said = "1 file of /work/out is missing: the disk of the node is full"
+    said = "1 file of /work/out is missing: the disk of the machine is full"
     left = AttemptResults(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
     assert left.list_losses_below("/work/logs") == []

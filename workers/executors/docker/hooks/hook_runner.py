@@ -184,7 +184,7 @@ class HookRunner:
         if code := state.get("ExitCode"):
             if state.get("OOMKilled"):
                 raise HookFailedError(
-                    Cause.OOM_KILLED, f"its {hook} needed more memory than the allocation may use"
+                    Cause.OOM_KILLED, f"its {hook} needed more memory than the service may use"
                 )
             raise HookFailedError(Cause.EXIT_CODE, f"exit code {code} from its {hook}")
 

@@ -287,7 +287,7 @@ def describe_adjusted_options(request: ExecutionRequest, host_settings: HostSett
         )
     requested_pids = request.workload.pids_limit
     if requested_pids < 0 or requested_pids > host_settings.pids_max:
-        sentences.append(f"it may have {host_settings.pids_max} processes, which is the node's limit")
+        sentences.append(f"it may have {host_settings.pids_max} processes, which is the machine's limit")
     return sentences
 
 

@@ -20,6 +20,10 @@ CATATONIT_CODE = 1
 INIT_FAILED = re.compile(
     r"\[FATAL (?:tini|dms-init)[^]]*\](?P<text>.*)|ERROR \(catatonit:\d+\): failed to exec pid1: (?P<why>.*)"
 )
+# Each layer of the container runtime puts a "failed" of its own before the error.
+_RUNTIME_PREFIX = re.compile(
+    r"(?:failed to create (?:shim task|shim|task for container)|(?:OCI runtime|runc) create failed): "
+)
 # A workload that runs out of memory first stops answering. Its health check may end it before the kernel does.
 MEMORY_BEFORE_UNHEALTHY = timedelta(seconds=5)
 STATES = {
@@ -141,19 +145,24 @@ def classify_exit(code: int, *, oom: bool, error: str, memory_bytes: int) -> tup
     explains the end only together with the exit code of SIGKILL.
     """
     if error and code in NOT_STARTED_CODES:
-        return Cause.START_FAILED, error
+        return Cause.START_FAILED, strip_runtime_prefixes(error)
     if code == 0:
         return Cause.COMPLETED, "exit code 0"
     if code == KILLED_CODE and oom:
         return Cause.OOM_KILLED, f"killed for memory: the limit is {format_byte_size(memory_bytes)}"
     if code == KILLED_CODE:
-        return Cause.KILLED, "killed (SIGKILL), but not by this node: from outside, or with the engine"
+        return Cause.KILLED, "killed (SIGKILL), but not by this machine: from outside, or with the engine"
     detail = f"exit code {code}"
     if 128 < code < 128 + signal.NSIG:
         detail += f" ({_signal_name(code - 128)})"
     if oom:
         detail += KILLED_PROCESS_SUFFIX
     return Cause.EXIT_CODE, detail
+
+
+def strip_runtime_prefixes(error: str) -> str:
+    """Return the engine's error about a start without the prefixes that only name the layers of its runtime."""
+    return _RUNTIME_PREFIX.sub("", error)
 
 
 def detect_failed_start(execution: Execution, document: Container, last_error: str) -> Execution:

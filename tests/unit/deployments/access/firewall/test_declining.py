@@ -74,7 +74,7 @@ def test_firewall_check_failing_between_bid_and_commit_refuses_the_commit(node):
     guest = create_known_site("lab")
     offer = request_bid(guest, make_container_ensemble())
     record_firewall_verification(node, BROKEN)
-    with pytest.raises(Refusal, match="firewall of this node does not hold"):
+    with pytest.raises(Refusal, match="firewall of this machine does not hold"):
         commit_bid(guest, make_container_ensemble(), offer)
 
 

@@ -179,7 +179,7 @@ def test_a_bid_without_the_contract_does_not_count(machine, here, there, lab):
     deployment = submit_deployment(here, **under(lab.contract(provides=True)))
     collect_bids(deployment)
     assert again(deployment).status == states.FAILED
-    assert "its bid is not under a contract that the ensemble names" in str(deployment.reasons)
+    assert "its bid is not under a contract that the deployment names" in str(deployment.reasons)
 
 
 def test_a_site_without_a_contract_is_not_asked(machine, here, there):

@@ -258,7 +258,7 @@ def test_truncated_results_fail_the_job(scene, image):
         scene,
         submit_after(scene, "prepare", make_job(image)),
         "half",
-        "the node no longer keeps what is missing",
+        "the machine no longer keeps what is missing",
     )
     second = submit_after(scene, "train", make_job(), RESULTS | {"AnyEnd": True})
     assert "does not have all results of prepare" in read_owners_reason(advance(scene, second))

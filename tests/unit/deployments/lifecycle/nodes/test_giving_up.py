@@ -74,7 +74,7 @@ def test_giving_up_a_machine_with_work_requires_force_and_lists_the_work(
     with pytest.raises(Refusal) as refused:
         remove_node(host, root, Node=further.name)
     assert refused.value.code == "work_is_running"
-    assert "here.one is node lost" in refused.value.reasons[0].message
+    assert "one is node lost" in refused.value.reasons[0].message
     assert remove_node(host, root, Node=further.name, Force=True) == {"Node": further.name, "Allocations": 1}
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()

@@ -161,4 +161,4 @@ def test_collaborator_cannot_move_a_volume_to_another_machine(shared: Scene) -> 
 
     assert shared.ask("update/plan", shared.bob, **on(shared.node.peer_id))["Changed"]
     elsewhere = PrivateKey.generate().public.peer_id()
-    assert "a move of here" in shared.refusal("update/plan", shared.bob, **on(elsewhere)).detail
+    assert "a move of the workload" in shared.refusal("update/plan", shared.bob, **on(elsewhere)).detail

@@ -77,7 +77,7 @@ def test_site_met_through_a_common_peer_is_asked_if_a_token_allows_it(
     submit_deployment(here)
     request = BidRequest.objects.get()
     assert request.asked == ([there.other.did] if given else [])
-    assert ("has no token that allows it to call" in str(request.unanswered)) is not given
+    assert ("it does not lend to this site" in str(request.unanswered)) is not given
 
 
 @pytest.mark.parametrize("fits", [False, True])

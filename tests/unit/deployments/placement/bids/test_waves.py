@@ -229,14 +229,17 @@ def test_silent_sampled_site_is_listed_as_unanswered_and_a_bidder_is_not(request
     drawn, came, other = site(), site(), site()
     request_row.unanswered = {
         came.did: "it does not let this site call",
-        other.did: "the ensemble excludes it",
+        other.did: "the deployment excludes it",
     }
     request_row.save()
     bid(request_row, came)
     waves.record_sampled_sites(request_row, [drawn.did])
     request_row.refresh_from_db()
     assert request_row.asked == sorted([drawn.did, came.did])
-    assert request_row.unanswered == {other.did: "the ensemble excludes it", drawn.did: "it has not answered"}
+    assert request_row.unanswered == {
+        other.did: "the deployment excludes it",
+        drawn.did: "it has not answered",
+    }
     assert waves.recount_tally(start_tally(5, 10), request_row).good == 1
     assert not waves.lacks_bids(request_row)
 
@@ -252,7 +255,7 @@ def test_bid_for_a_node_pinned_elsewhere_or_excluding_the_bidder_is_ignored(
     request_row.request["Request"][0]["V1"]["Peer"] = "12D3KooWpinned"
     rounds.record_site_bids(request_row, peer, {"Bids": [answer]})
     request_row.refresh_from_db()
-    assert "pinned to another peer" in request_row.unanswered[peer.did]
+    assert "pinned to another machine" in request_row.unanswered[peer.did]
     request_row.request["Request"][0]["V1"]["Peer"] = ""
     request_row.request["PeerExclusion"] = [said.peer]
     rounds.record_site_bids(request_row, peer, {"Bids": [answer]})

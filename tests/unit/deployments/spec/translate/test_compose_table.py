@@ -52,7 +52,7 @@ def test_manual_matches_how_each_compose_field_is_translated(name: str, said: st
     if said == "same":
         assert not listed
     elif said == "needs allowance":
-        assert "the node's owner must allow it" in listed[0]
+        assert "the machine's owner must allow it" in listed[0]
     elif said == "ignored":
         assert listed
         assert name not in done.ensemble.allocations["web"].workload.document()

@@ -390,7 +390,7 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
 def test_selinux_labels_are_dropped_and_reported() -> None:
     done = service('security_opt: ["label=disable", "no-new-privileges:true"]')
     assert get_allocation_spec(done).workload.document()["security_opt"] == ["no-new-privileges:true"]
-    assert [problem.message for problem in done.not_carried] == ["SELinux labels: those of the node apply"]
+    assert [problem.message for problem in done.not_carried] == ["SELinux labels: those of the machine apply"]
 
 
 def test_no_workload_gets_real_time_priority() -> None:
@@ -474,7 +474,7 @@ services:
     assert (other["image"], other["build"]) == ("other", {"context": digest, "dockerfile_inline": "FROM x"})
     allow, ssh, cache = done.not_carried
     assert cache.path == "services.web.build.cache_from"
-    assert "the node's owner must allow it" in allow.message and "a build gets none" in ssh.message
+    assert "the machine's owner must allow it" in allow.message and "a build gets none" in ssh.message
     # A site of an earlier release would look for the image.
     assert done.ensemble is not None
     requested = RequestedEnsemble.from_ensemble(done.ensemble)

@@ -513,7 +513,7 @@ def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_
     give_up(lab)
     lab.start(row)
     assert runs_on(row) == ([] if volumes else [lab.second])
-    assert (f"its volumes are on the node {lab.first.name}" in row.reason) == bool(volumes)
+    assert (f"its volumes are on the machine {lab.first.name}" in row.reason) == bool(volumes)
 
 
 def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(lab: Lab) -> None:
@@ -584,9 +584,12 @@ def test_plan_warns_about_data_that_could_not_be_restored(lab: Lab) -> None:
     Snapshot.objects.all().delete()
     assert "the volume data has no backup yet" in warned(database("data"))
     BackupRepository.objects.update(schedule="")
-    assert "the volumes of here have no backup schedule" in warned(database("data"))
+    assert "the volumes of the workload have no backup schedule" in warned(database("data"))
     BackupRepository.objects.all().delete()
-    assert warned(database("data")) == "here would wait for its lost machine: this site has no backups set up"
+    assert (
+        warned(database("data"))
+        == "the workload would wait for its lost machine: this site has no backups set up"
+    )
     assert warned(database("data", word="redeploy")) == ""
     assert "this site has no backups set up" in timeline(lab.deploy(database("data")))
 

@@ -82,7 +82,7 @@ def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node,
     three[2].onboarding.delete()
     refused = deployed(three[0], owner, database())
     told = {reason["peer"]: reason["message"] for reason in refused.reasons}
-    assert told[three[1].name] == f"its volumes are on the node {three[2].name}"
+    assert told[three[1].name] == f"its volumes are on the machine {three[2].name}"
     request_deployment_stop(refused, "given up")
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
 
@@ -195,7 +195,7 @@ def test_volumes_on_two_nodes_require_the_owner_to_choose_one(three: tuple[Node,
     tree = database()
     tree["allocations"]["db"]["volumes"] = [VOLUME, "logs:/logs"]
     refused = deployed(three[0], owner, tree)
-    assert "no node has all of its volumes" in refused.reason and three[1].peer_id in refused.reason
+    assert "no machine has all of its volumes" in refused.reason and three[1].peer_id in refused.reason
     tree["nodes"]["here"]["peer"] = three[1].peer_id
     assert deployed(three[0], owner, tree).allocations.get().node == three[1]
 
