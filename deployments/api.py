@@ -216,7 +216,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     shapes: ClassVar = {
         "metadata": dict[str, str],
         "reasons": list[Reason],
-        "reason_fields": dict[str, Any] | None,
+        "reason_fields": dict[str, Any],
     }
 
     class Meta:
@@ -348,7 +348,7 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
     deployment_id = serializers.CharField(read_only=True)
     allocation_id = AllocationId(allow_null=True)
 
-    shapes: ClassVar = {"fields": dict[str, Any] | None}
+    shapes: ClassVar = {"fields": dict[str, Any]}
 
     class Meta:
         model = DeploymentEvent

@@ -232,7 +232,7 @@ class NodeEventSerializer(serializers.ModelSerializer[NodeEvent]):
 
     node = serializers.CharField(source="node.name", read_only=True)
 
-    shapes: ClassVar = {"fields": dict[str, Any] | None}
+    shapes: ClassVar = {"fields": dict[str, Any]}
 
     class Meta:
         model = NodeEvent

@@ -112,7 +112,7 @@ class PeerEventSerializer(serializers.ModelSerializer[PeerEvent]):
 
     peer = serializers.CharField(source="peer.did", read_only=True)
 
-    shapes: ClassVar = {"fields": dict[str, Any] | None}
+    shapes: ClassVar = {"fields": dict[str, Any]}
 
     class Meta:
         model = PeerEvent

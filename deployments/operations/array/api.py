@@ -35,7 +35,7 @@ class ArraySerializer(serializers.ModelSerializer[Array]):
     state = StateField("shown")
     waiting = serializers.IntegerField(read_only=True)
 
-    shapes: ClassVar = {"reason_fields": dict[str, Any] | None}
+    shapes: ClassVar = {"reason_fields": dict[str, Any]}
 
     class Meta:
         model = Array

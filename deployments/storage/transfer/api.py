@@ -19,7 +19,7 @@ class TransferSerializer(serializers.ModelSerializer[Transfer]):
     owner = serializers.CharField(source="owner.did", read_only=True)
     target = serializers.CharField(source="target.name", read_only=True)
 
-    shapes: ClassVar = {"reason_fields": dict[str, Any] | None}
+    shapes: ClassVar = {"reason_fields": dict[str, Any]}
 
     class Meta:
         model = Transfer
