@@ -167,9 +167,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         record_timeline_event(
             deployment,
             EventKind.PUBLISH,
-            PortAccessChanged(
-                address.allocation, request.port, PortAccess(address.access), str(call.invoker)
-            ),
+            PortAccessChanged(address.service, request.port, PortAccess(address.access), str(call.invoker)),
             allocation=allocation,
             actor=call.invoker.did,
         )

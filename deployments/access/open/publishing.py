@@ -93,7 +93,7 @@ def transfer_publications(new: Deployment, ensemble: Ensemble, *, replaces: bool
         ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
         record_timeline_event(new, EventKind.NOTICE, ServiceTokensInherited())
     for address, old, publisher in _iter_former_publications(new, ensemble, now):
-        service, port = address.allocation, address.port
+        service, port = address.service, address.port
         if not succeeds(old):
             record_timeline_event(new, EventKind.NOTICE, PublicationStaysWithOther(service, port, str(old)))
         elif describe_access_denial(publisher, new, PUBLISH):
@@ -162,7 +162,7 @@ def sync_publications(deployment: Deployment) -> None:
         if address.deployment_id == deployment.pk:
             publish_address(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
             record_timeline_event(
-                deployment, EventKind.PUBLISH, PublicationEnded(address.allocation, address.port)
+                deployment, EventKind.PUBLISH, PublicationEnded(address.service, address.port)
             )
 
 

@@ -80,7 +80,7 @@ def _resolve_shared_network(
         return
     service.execution["network_mode"] = f"{SHARED_NETWORK}{name}"
     if services_by_name[name].place.node != service.place.node:
-        message = f"it has the network of {name[:60]}, which is on another node"
+        message = f"it has the network of {name[:60]}, which is in another group"
         notes.record_error(join_field_path(service.path, "network_mode"), service.mark, message, SAME_NODE)
     service.depends_on.setdefault(name, ServiceDependency(STARTED, service.mark))
 
@@ -258,7 +258,7 @@ def _group_by_node(
         for name in (source for source in kept if not source.startswith("/")):
             other = first.setdefault(name, service)
             if other.place.node != service.place.node:
-                message = f"it shares the volume {name} with {other.name[:60]}, which is on another node"
+                message = f"it shares the volume {name} with {other.name[:60]}, which is in another group"
                 notes.record_error(
                     join_field_path(service.path, EXTENSION_KEY), service.mark, message, SAME_NODE
                 )

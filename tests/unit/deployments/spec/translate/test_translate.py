@@ -95,7 +95,7 @@ services:
 @pytest.mark.parametrize(
     ("members", "said"),
     [
-        ("x-dms: {node: far}, network_mode: 'service:a'", "which is on another node"),
+        ("x-dms: {node: far}, network_mode: 'service:a'", "which is in another group"),
         ("x-dms: {node: far}, volumes: ['data:/b']", "shares the volume data"),
         ("x-dms: {node: far away}", "no name of a node"),
         ("x-dms: {nodes: far}", "not a field"),
