@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-import pytest
-
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from node.models import Peer
-from node.outside import OUTSIDE
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress, EndpointState, EndpointStatus
 from node.peers.rules.invitations import BASE_CAPABILITIES, POOL, InvitationLink
 from node.peers.services.peers import record_peer_seen
@@ -46,15 +43,6 @@ class ReportedEndpoint:
         record_peer_seen(peer, address=str(address), rtt_ms=999)
         self.connections[address.key] = ConnectionStatus(is_direct, rtt_ms)
         return peer
-
-
-@pytest.fixture
-def endpoint(monkeypatch: pytest.MonkeyPatch) -> ReportedEndpoint:
-    reported = ReportedEndpoint()
-    monkeypatch.setattr(OUTSIDE, "endpoint", reported)
-    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    monkeypatch.delenv("DMS_RELAY_URLS", raising=False)
-    return reported
 
 
 def build_link_of_home_site() -> str:

@@ -17,16 +17,7 @@ from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN
 from tests.support.gpus.simulation import Simulation
 from tests.support.homes import TIMEOUT_S, Computer, Homes, open_terminal, pool_homes
 from tests.support.live.timers import SHORT_TIMERS
-from tests.support.live.training import (
-    EXAMPLE,
-    Training,
-    copy_image,
-    install_card,
-    read_readme_command,
-    undisturbed_run,
-)
-
-__all__ = ["undisturbed_run"]
+from tests.support.live.training import EXAMPLE, Training, copy_image, install_card, read_readme_command
 
 pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
 

@@ -10,16 +10,8 @@ import pytest
 
 from tests.support.homes import TIMEOUT_S, open_terminal, pool_homes_behind_routers
 from tests.support.live.timers import SHORT_TIMERS
-from tests.support.live.training import (
-    EXAMPLE,
-    Training,
-    copy_image,
-    install_card,
-    read_readme_command,
-    undisturbed_run,
-)
+from tests.support.live.training import EXAMPLE, Training, copy_image, install_card, read_readme_command
 
-__all__ = ["undisturbed_run"]
 pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
 
 

@@ -24,11 +24,11 @@ from tests.support.deployments import factories
 from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.support.deployments.volume_copies import place
-from tests.support.live.restore import restore_volume, site
+from tests.support.live.restore import restore_volume
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 
-__all__ = ["place", "site"]
+__all__ = ["place"]
 DUMP = {"command": ["dump"], "leave_out": ["/data"]}
 
 

@@ -31,8 +31,8 @@ from node.notice.models import Notice
 from tests.support import trees
 from tests.support.deployments import factories
 from tests.support.deployments.volume_copies import VolumeSite, get_refusal
-from tests.support.deployments.volume_copies import place as place  # noqa: PLC0414 - a fixture
-from tests.support.live.restore import restore_volume, site
+from tests.support.deployments.volume_copies import place as place
+from tests.support.live.restore import restore_volume
 from tests.support.require import require
 from tests.support.trees import MIB, describe_folder
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
@@ -41,8 +41,6 @@ from workers.storage.backup.volumes.mirror import trim_mirrors
 from workers.storage.backup.volumes.mount_view import build_mount_view_command, can_create_mount_view
 from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
 from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
-
-__all__ = ["site"]
 
 
 def filled(folder: Path) -> None:

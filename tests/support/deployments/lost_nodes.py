@@ -5,12 +5,11 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
+from deployments.lifecycle.nodes.services.loss import record_lost_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
@@ -24,17 +23,6 @@ GONE = timedelta(seconds=NUMBERS.part_lost_s + 1)
 def lose_for_good(node: Node) -> None:
     mark_lost(node)
     mark_lost_long_ago(node)
-
-
-@pytest.fixture
-def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
-    """The host, which offers hardly anything, and two further machines that have been seen just now."""
-    host = factories.make_node(cpu_centicores=1)
-    further = factories.make_node(), factories.make_node()
-    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    for node in further:
-        handle_node_heartbeat(node, timezone.now(), starting=True)
-    return host, *further
 
 
 def start_deployment(host: Node, **node: Any) -> tuple[Deployment, Allocation]:

@@ -11,14 +11,11 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
-from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.reports import report_prepared
 
@@ -106,13 +103,3 @@ def _step(row: Allocation) -> bool:
         failing = row.workload.document()["image"] == "failing"
         return factories.report_ended(row, "exit_code" if failing else "completed", int(failing))
     return bool(Allocation.objects.filter(pk=row.pk).update(up_at=timezone.now() - timedelta(minutes=1)))
-
-
-@pytest.fixture
-def scene(db: None, monkeypatch: pytest.MonkeyPatch) -> Scene:
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = factories.make_node()
-    people = (
-        ensure_user_identity(create_user(name, admin=name == "root")) for name in ("root", "alice", "bob")
-    )
-    return Scene(node, *people)

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import pytest
-import time_machine
 from django.utils import timezone
 
 from deployments.models import Deployment, Schedule, ScheduleRun
@@ -54,14 +51,3 @@ class ScheduleClock:
 
     def shown(self, name: str = "nightly") -> dict[str, Any]:
         return self.scene.ask("info/schedule", ID=name)
-
-
-@pytest.fixture
-def _travelling() -> Iterator[Any]:
-    with time_machine.travel(BEGIN, tick=False) as traveller:
-        yield traveller
-
-
-@pytest.fixture
-def clock(_travelling: Any, scene: Scene) -> ScheduleClock:  # noqa: F811
-    return ScheduleClock(scene, _travelling)

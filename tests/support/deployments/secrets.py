@@ -6,8 +6,6 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-import pytest
-
 from capabilities.models import Identity
 from capabilities.people.services import (
     create_organisation,
@@ -15,13 +13,10 @@ from capabilities.people.services import (
     set_organisation_member,
     set_team_member,
 )
-from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from dmsweb.accounts.roles import get_role
-from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node
-from node.outside import OUTSIDE
 from tests.support.deployments import factories
 
 VALUE = "s3cr3t-value-of-the-test"
@@ -52,17 +47,6 @@ def make_ensemble_with_secrets(*names: str) -> str:
     return json.dumps(
         factories.make_ensemble({"one": factories.make_allocation(executor="docker", execution=execution)})
     )
-
-
-@pytest.fixture
-def place(db: None, monkeypatch: pytest.MonkeyPatch) -> SecretSite:
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-    node = factories.make_node()
-    people = [
-        ensure_user_identity(create_user(name, admin=admin))
-        for name, admin in (("root", True), ("alice", False), ("bob", False))
-    ]
-    return SecretSite(node, *people)
 
 
 def create_vision_team(place: SecretSite, bob: str) -> None:

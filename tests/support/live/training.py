@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import re
 import shlex
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-
-import pytest
 
 from tests.support.apps.image import make_compile_line
 from tests.support.apps.installed import TORCH, PyPI
@@ -66,16 +62,6 @@ def install_card(lender: Computer, folder: Path) -> Simulation:
     wait_for(lambda: list_card_statuses(lender) == ["free"], what="the card")
     lender.site.cli("machines", "onboard", "--gpus", "all", "--interruptible")
     return simulation
-
-
-@pytest.fixture
-def undisturbed_run(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """The example with the image's PyTorch, outside of any site. It writes the folder `out` in `tmp_path`."""
-    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": ""}
-    command = [sys.executable, "-B", EXAMPLE / "train.py"]
-    with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.DEVNULL) as process:
-        yield process
-        process.kill()
 
 
 @dataclass

@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from typing import Any
 
-import pytest
-
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors import invocation
@@ -14,25 +12,12 @@ from node.actors.rules.handle import Handle
 from node.peers.rules import invitations
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
-from tests.support.node.fake_site import ADDRESS, FakeSite, make_reachable
-from tests.support.node.messaging import Sender, create_local_site, parse_reply
+from tests.support.node.fake_site import ADDRESS, FakeSite
+from tests.support.node.messaging import Sender, parse_reply
 
 NS = 1_000_000_000
 INVITE, JOIN, END = "/dms/node/peers/invite", "/dms/node/peers/join", "/dms/node/peers/end"
 DAY = 86_400 * NS
-
-
-@pytest.fixture
-def here(monkeypatch):
-    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
-    with create_local_site() as made:
-        yield made
-
-
-@pytest.fixture
-def there(here):
-    with make_reachable(FakeSite()) as other:
-        yield other
 
 
 def invoke(identity, path, **payload):

@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import queue
 import threading
 from types import SimpleNamespace
 
-import pytest
-
-from capabilities.config.numbers import NUMBERS
-from deployments.access.exec import services as execs
-from deployments.access.worker_interfaces import WORKER_INTERFACES
-from dmsweb.sockets import terminal as door_of_sockets
 from tests.support.rows import create_instance_row
 from tests.support.web.socket_client import PATIENCE_S
 
@@ -72,24 +65,6 @@ class FakeTerminalSource:
 
     def end(self, allocation_id, handle):
         self.ended.append(handle)
-
-
-@pytest.fixture
-def source(monkeypatch):
-    made = FakeTerminalSource()
-    monkeypatch.setattr(WORKER_INTERFACES, "terminals", made)
-    return made
-
-
-@pytest.fixture
-def numbers(monkeypatch):
-    def use(**changes):
-        changed = dataclasses.replace(NUMBERS, **changes)
-        monkeypatch.setattr(door_of_sockets, "NUMBERS", changed)
-        monkeypatch.setattr(execs, "NUMBERS", changed)
-        monkeypatch.setattr("capabilities.rules.supplies.NUMBERS", changed)
-
-    return use
 
 
 def create_running_instance(people, name="bob"):

@@ -4,26 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
-from dataclasses import replace
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 import httpx
-import pytest
 from asgiref.sync import sync_to_async
 
-from capabilities.config.numbers import NUMBERS
-from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from dmsweb.asgi import application
-from dmsweb.proxy import gate, http, middleware
 from node.actors.invocation import invoke
-from node.outside import OUTSIDE as OF_THE_NODE
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service_ensemble, run_until_settled, run_worker_step
-from workers.streams.connection import replicas
 
 
 class PublishedService:
@@ -91,14 +85,3 @@ def make_visitor() -> httpx.AsyncClient:
 
 async def run_sync(work: Callable[..., Any], **given: Any) -> Any:
     return await sync_to_async(work)(**given)
-
-
-@pytest.fixture
-async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[PublishedService]:
-    made = PublishedService(people)
-    monkeypatch.setattr(OF_THE_NODE, "probe", None)
-    monkeypatch.setattr(WORKER_INTERFACES, "connections", made)
-    monkeypatch.setattr(middleware, "GATE", gate.VisitGate())
-    monkeypatch.setattr(http, "POOL", http.ServiceConnectionPool())
-    monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
-    yield made

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.actors.invocation import invoke
-from tests.support.deployments import factories
 
 
 class Terminal:
@@ -35,15 +31,3 @@ class Terminal:
         if answer.status_code != 200:
             raise Refusal("refused", answer.text, status=answer.status_code)
         return answer.json()
-
-
-@pytest.fixture
-def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any, tmp_path: Path) -> Terminal:
-    terminal = Terminal(people, capsys)
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("DMS_HOME", str(tmp_path))
-    monkeypatch.setattr(Session, "call", terminal.call)
-    monkeypatch.setattr(Session, "get", terminal.get)
-    tree = factories.make_ensemble({"one": factories.make_allocation("service")}, metadata={"name": "mine"})
-    Path("ensemble.json").write_text(json.dumps(tree))
-    return terminal

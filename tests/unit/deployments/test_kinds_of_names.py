@@ -29,11 +29,10 @@ from node.peers.services import sending
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.support.deployments import factories
 from tests.support.deployments.references import NAME, Datasets, DiskImages
-from tests.support.deployments.scene import make_service, scene
+from tests.support.deployments.scene import make_service
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["scene"]
 JOB = factories.make_ensemble({"job": make_service() | {"type": "task"}})
 
 

@@ -22,11 +22,9 @@ from dmsweb.accounts.roles import get_role
 from tests.support.deployments import factories
 from tests.support.deployments.chains import PREPARE, RESULTS, advance_chain, submit_after
 from tests.support.deployments.references import NAME, Datasets, DiskImages, make_content
-from tests.support.deployments.scene import make_service, scene
+from tests.support.deployments.scene import make_service
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["scene"]
 
 
 class Secrets:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import logging
 import sys
@@ -12,12 +13,21 @@ import pytest
 from django.conf import settings
 
 from capabilities.audit import recorder
+from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
+from deployments.access.exec import services as execs
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.cli.main import run
 from dmsweb.database import schema
+from dmsweb.sockets import terminal as door_of_sockets
 from node.models import Onboarding
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.endpoint_status import ReportedEndpoint
 from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
+from tests.support.web.exec_socket import FakeTerminalSource
 from tests.support.web.gpu_pc import Pc, PcProbe
 from tests.support.web.people import Dms, people
 
@@ -75,3 +85,43 @@ def pc(people, simulation, monkeypatch, tmp_path):
     Onboarding.objects.all().delete()
     machine.measure()
     return machine
+
+
+@pytest.fixture
+def endpoint(monkeypatch: pytest.MonkeyPatch) -> ReportedEndpoint:
+    reported = ReportedEndpoint()
+    monkeypatch.setattr(OUTSIDE, "endpoint", reported)
+    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
+    monkeypatch.delenv("DMS_RELAY_URLS", raising=False)
+    return reported
+
+
+@pytest.fixture
+def source(monkeypatch):
+    made = FakeTerminalSource()
+    monkeypatch.setattr(WORKER_INTERFACES, "terminals", made)
+    return made
+
+
+@pytest.fixture
+def numbers(monkeypatch):
+    def use(**changes):
+        changed = dataclasses.replace(NUMBERS, **changes)
+        monkeypatch.setattr(door_of_sockets, "NUMBERS", changed)
+        monkeypatch.setattr(execs, "NUMBERS", changed)
+        monkeypatch.setattr("capabilities.rules.supplies.NUMBERS", changed)
+
+    return use
+
+
+@pytest.fixture
+def guest(people, monkeypatch: pytest.MonkeyPatch) -> FakeOrchestrator:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    lab = factories.make_owner("physics-lab")
+    lab.kind = Identity.Kind.PEER
+    lab.save()
+    found = FakeOrchestrator(
+        lab, people.node, factories.make_ensemble({"fit": factories.make_allocation("service")})
+    )
+    found.run("fit")
+    return found

@@ -22,11 +22,10 @@ from deployments.models import Allocation, AllocationSample, ExecSession
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
-from tests.support.web.exec_socket import numbers, receive_message, source
+from tests.support.web.exec_socket import receive_message
 from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.socket_client import PATIENCE_S, Socket
 
-__all__ = ["numbers", "source"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 
 
@@ -58,7 +57,7 @@ class Log:
 
 
 def bytes_of(index: int) -> bytes:
-    return random.Random(index).randbytes(60_000)  # noqa: S311 - what does not compress, guards nothing
+    return random.Random(index).randbytes(60_000)
 
 
 def refused(who: Identity, row: Allocation, what: str, **payload: Any) -> Refusal:

@@ -23,9 +23,8 @@ from deployments.storage.volume.selectors import list_volume_mounts, map_mountin
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
-from tests.support.deployments.lost_nodes import Three, lose_for_good, start_deployment, three
+from tests.support.deployments.lost_nodes import Three, lose_for_good, start_deployment
 
-__all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 

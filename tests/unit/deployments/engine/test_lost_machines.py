@@ -19,9 +19,7 @@ from deployments.services.stop import request_deployment_stop
 from node.models import Node, Reservation
 from node.workers.services import mark_node_offline
 from tests.support.deployments import factories, updates
-from tests.support.deployments.lost_nodes import LATE, mark_lost, mark_lost_long_ago, start_deployment, three
-
-__all__ = ["three"]
+from tests.support.deployments.lost_nodes import LATE, mark_lost, mark_lost_long_ago, start_deployment
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 

@@ -30,7 +30,7 @@ from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
-from tests.support.deployments.lost_nodes import Three, lose_for_good, mark_lost, three
+from tests.support.deployments.lost_nodes import Three, lose_for_good, mark_lost
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
@@ -39,7 +39,6 @@ from tests.support.deployments.updates import (
     run_worker_step,
 )
 
-__all__ = ["three"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "rows", "mount_destination": "/rows"}]
 

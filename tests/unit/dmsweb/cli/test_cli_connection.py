@@ -17,12 +17,9 @@ from node.peers.rules.consent import QUESTION, SET_CONNECTION
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.endpoint import load_endpoint_settings
 from node.peers.services.peers import record_peer_failure, record_peer_seen
-from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site, endpoint
-from tests.support.web.terminal import dms
+from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("endpoint")]
-
-__all__ = ["dms", "endpoint"]
 
 
 @pytest.fixture

@@ -11,12 +11,9 @@ from capabilities.models import Organisation, Team
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule
 from node.models import Peer
 from tests.support.deployments import factories
-from tests.support.web.lending import guest
-from tests.support.web.terminal import dms
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["dms", "guest"]
 COMPOSE = "name: shop\nservices:\n  web:\n    image: web:${TAG}\n"
 
 

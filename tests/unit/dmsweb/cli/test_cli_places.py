@@ -23,11 +23,8 @@ from dmsweb.client.errors import SiteRefusal
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
-from tests.support.web.terminal import dms
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["dms"]
 
 
 @pytest.fixture

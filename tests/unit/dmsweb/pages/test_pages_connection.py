@@ -10,11 +10,9 @@ from node.models import Onboarding
 from node.peers.rules.consent import QUESTION
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.endpoint import load_endpoint_settings
-from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site, endpoint
+from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("endpoint")]
-
-__all__ = ["endpoint"]
 
 
 @pytest.fixture

@@ -12,9 +12,6 @@ from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachin
 from node.actors.invocation import invoke
 from node.models import Peer
 from tests.support.deployments import factories
-from tests.support.web.lending import guest
-
-__all__ = ["guest"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 

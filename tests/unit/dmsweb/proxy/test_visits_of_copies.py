@@ -14,10 +14,8 @@ from deployments.access.open.selectors import list_publications
 from deployments.models import Allocation, WebAddress
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service, run_until_settled
-from tests.support.web.published_service import PublishedService, make_visitor, run_sync, shop
+from tests.support.web.published_service import PublishedService, make_visitor, run_sync
 from workers.streams.connection import replicas
-
-__all__ = ["shop"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 STOP_FIRST = {"order": "stop-first"}

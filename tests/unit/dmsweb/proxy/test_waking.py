@@ -22,11 +22,10 @@ from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
-from tests.support.web.published_service import make_visitor, run_sync, shop
+from tests.support.web.published_service import make_visitor, run_sync
 from tests.support.web.socket_client import Socket
 from workers.streams.connection import replicas
 
-__all__ = ["shop"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 PAGE = {"accept": "text/html", "sec-fetch-dest": "document"}
 TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}

@@ -30,18 +30,10 @@ from dmsweb.pages.audit import describe_audit_entries
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.services import wait_for
-from tests.support.web.exec_socket import (
-    FakeTerminalSource,
-    create_running_instance,
-    numbers,
-    receive_message,
-    source,
-)
+from tests.support.web.exec_socket import FakeTerminalSource, create_running_instance, receive_message
 from tests.support.web.socket_client import PATIENCE_S, Socket
 from workers.streams import terminals
 from workers.streams.ssh_logins import end_revoked_ssh_logins
-
-__all__ = ["numbers", "source"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 SSH = list(SshCommand("train").argv)

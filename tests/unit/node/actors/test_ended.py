@@ -21,10 +21,9 @@ from node.models import Peer
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.peers import build_peer_rows
 from tests.support.node.fake_site import FakeSite, make_reachable
-from tests.support.node.invitations import accept_invitation, create_invitation, here, invoke
+from tests.support.node.invitations import accept_invitation, create_invitation, invoke
 from tests.support.node.messaging import LocalSite, Sender, parse_reply
 
-__all__ = ["here"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/node/peers/end"
 HOUR_NS = 3600 * 10**9

@@ -28,14 +28,11 @@ from tests.support.node.invitations import (
     accept_invitation,
     create_invitation,
     get_problem_code,
-    here,
     invoke,
     make_link,
-    there,
 )
 from tests.support.node.messaging import Sender, parse_reply
 
-__all__ = ["here", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CHECK = "/dms/node/peers/check"
 POOLED = (*BASE_CAPABILITIES, POOL)

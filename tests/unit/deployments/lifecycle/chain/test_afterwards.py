@@ -19,12 +19,9 @@ from tests.support.deployments.chains import (
     make_web_ensemble,
     submit_after,
 )
-from tests.support.deployments.scene import scene
-from tests.support.deployments.schedules import _travelling, clock, make_nightly_ensemble
+from tests.support.deployments.schedules import make_nightly_ensemble
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["_travelling", "clock", "scene"]
 
 
 def running(scene):

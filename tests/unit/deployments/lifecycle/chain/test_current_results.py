@@ -24,14 +24,11 @@ from tests.support.deployments.chains import (
     make_web_ensemble,
     submit_after,
 )
-from tests.support.deployments.scene import scene
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.files.result_bundles import bundle_results
 from workers.streams.log import storage
 
 pytestmark = pytest.mark.slow
-
-__all__ = ["scene"]
 
 
 def read_owners_reason(work):

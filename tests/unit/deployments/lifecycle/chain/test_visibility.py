@@ -10,11 +10,9 @@ from capabilities.services import ApiTokenScope, apply_api_scope
 from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Deployment
 from tests.support.deployments.chains import advance, make_job, submit_after
-from tests.support.deployments.scene import scene
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["scene"]
 SECRET = "merger"
 
 

@@ -12,11 +12,9 @@ from django.core.cache import cache
 
 from dmsweb.home import Home
 from tests.support.deployments.hooks import TOKEN, HookedDeployment
-from tests.support.deployments.scene import Scene, scene
+from tests.support.deployments.scene import Scene
 from tests.support.git_server import run_git, serve_repositories
 from workers.storage.files.web import ALLOWED_VARIABLE
-
-__all__ = ["scene"]
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.deployments.scene import Scene, make_service, scene  # noqa: F401
-from tests.support.deployments.schedules import _travelling, clock
-
-__all__ = ["_travelling", "clock"]
+from tests.support.deployments.scene import (
+    Scene,  # noqa: F401
+    make_service,  # noqa: F401
+)

@@ -15,15 +15,13 @@ from dmsweb.backup.rows import mark_rows_without_files
 from node.models import Onboarding, Volume
 from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
-from tests.support.deployments.scene import make_service, scene
-from tests.support.deployments.schedules import _travelling, clock
+from tests.support.deployments.scene import make_service
 from workers.storage.dataset.copies import clean_dataset_copies, prepare_dataset_store
 from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
 from workers.storage.dataset.store import DatasetStore
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["_travelling", "clock", "scene"]
 HOUR = timedelta(hours=1)
 
 

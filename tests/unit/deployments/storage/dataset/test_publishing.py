@@ -13,7 +13,7 @@ from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
 from tests.support.deployments import factories
-from tests.support.deployments.scene import make_service, scene
+from tests.support.deployments.scene import make_service
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.browse import flush
 from workers.storage.dataset import originals
@@ -21,7 +21,6 @@ from workers.storage.dataset.store import DatasetStore
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["scene"]
 CONTENT = "a row of the table"
 
 

@@ -20,15 +20,9 @@ from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
-from tests.support.deployments.secrets import (
-    SecretSite,
-    create_vision_team,
-    make_ensemble_with_secrets,
-    place,
-)
+from tests.support.deployments.secrets import SecretSite, create_vision_team, make_ensemble_with_secrets
 from tests.support.rows import create_instance_row
 
-__all__ = ["place"]
 pytestmark = pytest.mark.slow
 EXEC = "/dms/node/allocation/exec"
 REVEAL, NAME = f"{EXEC}/secret", "generated.shop.PASSWORD_ADMIN"

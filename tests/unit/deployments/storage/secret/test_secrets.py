@@ -23,11 +23,8 @@ from tests.support.deployments.secrets import (
     SecretSite,
     create_vision_team,
     make_ensemble_with_secrets,
-    place,
 )
 from tests.support.rows import create_instance_row
-
-__all__ = ["place"]
 
 pytestmark = pytest.mark.slow
 
