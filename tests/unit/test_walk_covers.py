@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from node.actors.registry import REGISTRY
+from tests.e2e.walk import namesakes, pauses  # noqa: F401 - they add their steps to STEPS
 from tests.e2e.walk.steps import STEPS
 
 # The paths begin below /dms.
