@@ -15,7 +15,13 @@ from tests.support.require import ROOT
 
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))
 # The keys of these depend on the code of the event or the reason.
-STATEMENT_FIELDS = ("Event.fields", "Entry.fields", "NoticeDocument.fields", ".reason_fields", ".ReasonFields")
+STATEMENT_FIELDS = (
+    "Event.fields",
+    "Entry.fields",
+    "NoticeDocument.fields",
+    ".reason_fields",
+    ".ReasonFields",
+)
 # The members whose keys are free, by the reason.
 FREE = {
     "each kind of event has its own": {"Event.data", "NodeEvent.data", "TimelineEntry.data"},
