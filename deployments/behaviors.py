@@ -55,6 +55,7 @@ from deployments.services.timeline import list_timeline_notices
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.ensemble.graph import list_intermediate_tasks
 from deployments.spec.formats.answers import PublicPort
+from deployments.statements.requests import StopRequested
 from deployments.submission import gate
 from deployments.submission.services import list_submission_warnings, submit_deployment
 from node.actors.idempotency import record_affected_work
@@ -382,7 +383,7 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
         record_affected_work(deployment.pk)
         set_grace_period(deployment.instances.all(), request.grace_s)
         for row in (*(list_successors(deployment, call.invoker, call.path) if by_name else ()), deployment):
-            request_deployment_stop(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
+            request_deployment_stop(row, StopRequested(str(call.invoker)), actor=call.invoker.did)
     return messages.DeploymentShutdownResponse(ok=True, offline=offline or None)
 
 

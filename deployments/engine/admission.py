@@ -15,6 +15,7 @@ from django.db.models import QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.billing.cost.services.coverage import require_contract_coverage
 from deployments.engine import instances
 from deployments.engine.desired_state import reopen_deployment
@@ -36,6 +37,8 @@ from deployments.rules.states import COMMITTING, Desired
 from deployments.rules.versions import extract_allocations
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.requests import AskedForBy
+from deployments.statements.status import CapacityReserved
 from deployments.storage.volume.remote.selectors import require_hosted_volumes
 from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.rules.succession import Predecessors, compute_resource_excess, compute_resource_maximum
@@ -125,7 +128,9 @@ def admit_new_instances(
         *(bid.offline_limit_s for bid in terms.values()),
     ]
     job.update(committed_until=until, offline_limit_s=merge_offline_limits(limits_s))
-    record_timeline_event(deployment, EventKind.COMMIT, f"committed for {invoker}", actor=invoker.did)
+    record_timeline_event(
+        deployment, EventKind.COMMIT, CapacityReserved(len(held), str(invoker)), actor=invoker.did
+    )
     return deployment
 
 
@@ -134,11 +139,11 @@ def readmit_ended_instances(
 ) -> None:
     """Restart ended instances at their orchestrator's request. Raise Refusal if this site cannot."""
     require_hosted_volumes(invoker, message.volumes)
-    restart_ended_instances(deployment, rows, f"asked for by {invoker}", now)
+    restart_ended_instances(deployment, rows, AskedForBy(str(invoker)), now)
 
 
 def restart_ended_instances(
-    deployment: Deployment, rows: Sequence[Allocation], reason: str, now: datetime
+    deployment: Deployment, rows: Sequence[Allocation], reason: Statement, now: datetime
 ) -> None:
     """Commit capacity for ended instances and restart them. Raise Refusal if this site would not bid for them now."""
     bids.require_would_bid(deployment.owner, deployment, rows)

@@ -9,16 +9,22 @@ from itertools import zip_longest
 from typing import TypeGuard
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.open.publishing import transfer_publications
 from deployments.billing.cost.services.mirror import suspend_spans
 from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.effects import derive_desired_state, makes_checkpoint_due, predict_facts_after
 from deployments.engine.facts import DeploymentFacts
-from deployments.engine.plan import Action, StepPlan
+from deployments.engine.plan import Action, StepPlan, list_machine_names, list_service_names
 from deployments.engine.rules.evictions import choose_news
 from deployments.engine.rules.retirement import choose_displacement_news
-from deployments.engine.rules.wording import describe_eviction, describe_lost_files
+from deployments.engine.rules.wording import (
+    build_pause_event,
+    build_retirement_event,
+    find_lost_files_warning,
+)
 from deployments.engine.update import active_update
 from deployments.lifecycle.allocation.services.checkpoints import discard_results, request_checkpoints
 from deployments.lifecycle.allocation.services.lifecycle import (
@@ -43,6 +49,12 @@ from deployments.services.sleep import mark_asleep
 from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
 from deployments.services.succession import record_abandoned_succession, transfer_hook
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.absences import ServicesWrittenOff, SiteCountsAsLost
+from deployments.statements.lists import split_reasons
+from deployments.statements.replacement import StartingBeside, StoppingPredecessor
+from deployments.statements.requests import InstanceReplacedBy, ReplacedByDeployment
+from deployments.statements.standbys import StandbyTakesOver
+from deployments.statements.status import CapacityReserved
 from deployments.storage.recovery.services import (
     abandon_recovery,
     adopt_restored_volumes,
@@ -52,7 +64,6 @@ from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import add_span_event
 from node.machine.services.kept_containers import remove_kept_containers
 from node.machine.services.ledger import release_reservations
-from node.pages.rules.formats import format_count
 from node.wake import enqueue_on_commit
 
 logger = logging.getLogger(__name__)
@@ -131,15 +142,17 @@ def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
             if (part := facts.parts[action.site]).offline_limit_s:
                 suspend_spans(deployment.pk, part.site, part.heard_at)
-            record_timeline_event(
-                deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site
+            machines = list_machine_names(
+                instance for instance in facts.instances if instance.site == action.site
             )
+            event = SiteCountsAsLost(action.name, machines, action.reason)
+            record_timeline_event(deployment, EventKind.RECOVERY, event, site=action.site)
         case actions.ReleasePart():
             release_part(deployment, action.site, now)
         case actions.Enqueue():
             queue.enqueue_deployment(deployment, list(action.lines), max_wait_s=action.max_wait_s)
-        case actions.Explain() if not facts.launching and action.reason not in facts.reason:
-            # Every failed round repeats its explanation. Log only text that the status does not show already.
+        case actions.Explain() if not facts.launching and action.reason not in split_reasons(facts.reason):
+            # Every failed round repeats its explanation. Record only what the status does not show already.
             record_timeline_event(deployment, EventKind.RECOVERY, action.reason)
         case actions.UpdateAction():
             active_update.set_update_state(deployment, action, now)
@@ -161,14 +174,14 @@ def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action
         case actions.Suspend():
             _suspend(deployment, action.reason, now)
         case actions.Fail():
-            _save_fields(deployment, desired=Desired.STOP, failure=action.reason)
+            _save_fields(deployment, desired=Desired.STOP, **build_reason_columns(action.reason, "failure"))
             if action.given_back:
                 Job.objects.filter(pk=deployment.pk).update(lapsed=True)
             if action.sleeps_on:
                 mark_asleep(deployment, now)
 
 
-def _suspend(deployment: Deployment, reason: str, now: datetime) -> None:
+def _suspend(deployment: Deployment, reason: Statement, now: datetime) -> None:
     _save_fields(deployment, desired=Desired.STOP)
     if deployment.site and deployment.instances.filter(PAUSED_INSTANCE).exists():
         _save_fields(deployment, asleep_at=now)  # protects the job from pruning
@@ -197,38 +210,35 @@ def _apply_instance_action(
     sites = {instance.site for instance in action.instances if instance.site}
     held = [instance for instance in action.instances if instance.desired is Desired.HOLD]
     if held and derive_desired_state(action) in states.WANTED:
-        record_timeline_event(
-            deployment, EventKind.COMMIT, f"committed {format_count(len(held), 'allocation')}"
-        )
+        record_timeline_event(deployment, EventKind.COMMIT, CapacityReserved(len(held)))
     if isinstance(action, actions.EndAction) and action.interruption:
         rows.update(interruption=action.interruption)
     if due := [
         instance.key for instance in action.instances if makes_checkpoint_due(facts, instance, action)
     ]:
         request_checkpoints(due)
+    services, machines = list_service_names(action.instances), list_machine_names(action.instances)
+    event: Statement
     match action:
         case actions.Start():
             return  # see `_apply_launch_actions`
         case actions.WriteOff():
-            write_off_allocations(rows, action.cause, action.reason, now)
+            write_off_allocations(rows, action.cause, str(action.reason), now)
             kind = EventKind.SHUTDOWN if action.cause == Cause.UNCONFIRMED else EventKind.RECOVERY
-            record_timeline_event(
-                deployment, kind, f"{action.subject}: {action.reason}"[:1000], cause=action.cause
-            )
+            event = ServicesWrittenOff(services, machines, action.reason, action.cause)
+            record_timeline_event(deployment, kind, event, cause=action.cause)
             return
         case actions.Abandon():
-            abandon_instances(rows, action.reason, now)
-            text = f"{action.subject}: {action.reason}"[:1000]
-            record_timeline_event(deployment, EventKind.RECOVERY, text, cause=Cause.ABANDONED)
+            abandon_instances(rows, str(action.reason), now)
+            event = ServicesWrittenOff(services, machines, action.reason, Cause.ABANDONED)
+            record_timeline_event(deployment, EventKind.RECOVERY, event, cause=Cause.ABANDONED)
             return
         case actions.Prepare():
             instances.request_preparation(rows)
         case actions.RunBeside():
             instances.run_beside_predecessors(deployment, rows)
             instances.inject_peer_addresses(deployment, rows, any_remote=bool(sites))
-            record_timeline_event(
-                deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000]
-            )
+            record_timeline_event(deployment, EventKind.UPDATE, StartingBeside(services))
         case actions.SwitchOver():
             if not _is_first_to_serve(action):
                 instances.switch_over(deployment, rows)
@@ -236,23 +246,22 @@ def _apply_instance_action(
         case actions.ActivateStandby():
             rows.update(spare=False)
             first = action.instances[0]
-            text = f"{action.reason}: the standby on {first.machine.name} takes over {first.node}"
-            record_timeline_event(deployment, EventKind.RECOVERY, text)
+            event = StandbyTakesOver(first.node, first.machine.name, action.reason)
+            record_timeline_event(deployment, EventKind.RECOVERY, event)
         case actions.Resume():
             instances.resume_ended(deployment, rows, now)
         case actions.Evict():
             request_instances_stop(rows, Desired.STOP, action.reason)
             rows.update(evicted=True)
             news = choose_news(action.instances[0])
-            record_timeline_event(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=news)
+            record_timeline_event(deployment, EventKind.RECOVERY, build_pause_event(facts, action), news=news)
         case actions.Stop():
             request_instances_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
-            subject = f"the standby of {action.subject}" if action.instances[0].spare else action.subject
-            text = f"{action.reason}: stopping {subject}"[:1000]
-            record_timeline_event(deployment, kind, text, news=choose_displacement_news(action.instances))
-            if lost_files := describe_lost_files(facts, action):
+            news = choose_displacement_news(action.instances)
+            record_timeline_event(deployment, kind, build_retirement_event(action), news=news)
+            if lost_files := find_lost_files_warning(facts, action):
                 record_timeline_event(deployment, EventKind.NOTICE, lost_files)
             if action.discards_results:
                 discard_results(rows)
@@ -270,21 +279,21 @@ def _apply_instance_action(
         push_desired_to_parts(deployment, sites, derive_desired_state(action), now, changed_rows)
 
 
-def _stop_predecessors(deployment: Deployment, facts: DeploymentFacts, reason: str, now: datetime) -> None:
-    running = {predecessor.id: predecessor for predecessor in facts.predecessors if not predecessor.stopping}
+def _stop_predecessors(
+    deployment: Deployment, facts: DeploymentFacts, reason: Statement, now: datetime
+) -> None:
+    running = [predecessor.id for predecessor in facts.predecessors if not predecessor.stopping]
     # A predecessor may itself be locking older ones. Always locking the newest first avoids a deadlock.
     rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by(*LOCK_ORDER)
     for old in list(rows):
-        request_deployment_stop(
-            old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did
-        )
+        request_deployment_stop(old, ReplacedByDeployment(str(deployment.owner)), actor=deployment.owner.did)
         # Remove its containers, or every version would leave a set on disk. `start` creates new ones.
         instances.request_stop(
-            old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now
+            old, old.instances.all(), Desired.RETIRE, InstanceReplacedBy(deployment.pk), now
         )
         remove_kept_containers(deployment_id=old.pk)
         record_timeline_event(
-            deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {reason}", stopped=old.pk
+            deployment, EventKind.NOTICE, StoppingPredecessor(old.name, old.pk, reason), stopped=old.pk
         )
         if old.completed_at:  # it was asleep, so it will not end again and wake its successor
             enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
@@ -312,18 +321,16 @@ def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime)
         _complete_succession(deployment, now)
     if not after.queued:
         queue.dequeue_deployment(deployment)
-    values: dict[str, object] = {
-        "reason": after.reason,
-        "reasons": list(after.reasons),
-        "running_at": after.running_at,
-    }
+    values: dict[str, object] = {"reasons": list(after.reasons), "running_at": after.running_at}
+    if after.reason != deployment.reason_statement:
+        values |= build_reason_columns(after.reason)
     if after.waits_for_machine != before.waits_for_machine:
         values["waits_for_machine"] = after.waits_for_machine or None
     if after.status is not before.status:
         values |= {"status": after.status.value, "updated_at": now}
         data = {"from": before.status.value, "to": after.status.value}
         if after.reason:
-            data["reason"] = after.reason
+            data["reason"] = str(after.reason)
         news = News.END if after.ended else None
         record_timeline_event(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
         with bind_log_ids(deployment=deployment.pk):

@@ -10,7 +10,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.rules.tariff import describe_storage_price
+from deployments.billing.cost.rules.tariff import find_storage_price
 from deployments.billing.cost.services.budgets import USED_UP
 from deployments.engine import instances
 from deployments.engine.facts import (
@@ -283,9 +283,9 @@ class Bidder:
                 open_remote_parts(deployment, remote, rows, now)
                 if facts.asleep:
                     mark_awake([deployment])
-                price_notices = {describe_storage_price(bid.terms.rates, bid.node.name) for bid in offered}
-                for text in filter(None, price_notices):
-                    record_timeline_event(deployment, EventKind.NOTICE, text)
+                price_notices = {find_storage_price(bid.terms.rates, bid.node.name) for bid in offered}
+                for notice in filter(None, price_notices):
+                    record_timeline_event(deployment, EventKind.NOTICE, notice)
         except Refusal as refusal:
             lines = tuple(
                 build_reason_line(reason, peer=deployment.orchestrator.name) for reason in refusal.reasons

@@ -18,6 +18,7 @@ from capabilities.models import Identity
 from capabilities.rules.legacy_text import was_stopped_by_pause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.statement_columns import build_reason_columns
 from deployments.access.open.publishing import transfer_publications
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
@@ -28,6 +29,7 @@ from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
 from deployments.lifecycle.chain.waits import build_waiting_reason, unmount_results
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.placement.bids.services.predecessors import list_pending_predecessors
 from deployments.placement.queue.services.queue import require_queue_capacity
 from deployments.rules import states
@@ -47,10 +49,22 @@ from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.ensemble.graph import list_intermediate_tasks
 from deployments.spec.ensemble.groups import include_group_replicas
 from deployments.spec.ensemble.model import AllocationType
+from deployments.statements.requests import (
+    AskedForBy,
+    DeploymentShutDown,
+    DeploymentSleeps,
+    DeploymentStartRequested,
+    FailedBeforePause,
+    ServiceRestartRequested,
+    ServiceStartRequested,
+    ServiceStopRequested,
+    StartedBy,
+)
 from deployments.storage.volume.descriptions import describe_volumes
 from deployments.storage.volume.services import require_single_writer
 from deployments.submission import gate
 from deployments.submission.services import require_deployable, resolve_deadline_s
+from node.pages.rules.states import get_state_label
 
 Status = Allocation.Status
 
@@ -75,9 +89,13 @@ def request_allocation_stop(
             pk__in=[replica.pk for replica in _list_group_replicas(deployment, row)]
         )
         set_grace_period(rows, grace_s)
-        instances.request_stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
+        instances.request_stop(deployment, rows, Desired.STOP, AskedForBy(name), timezone.now())
         record_timeline_event(
-            deployment, EventKind.ALLOCATION, f"{name} asked to stop {row}"[:160], allocation=row, actor=actor
+            deployment,
+            EventKind.ALLOCATION,
+            ServiceStopRequested(name, row.name),
+            allocation=row,
+            actor=actor,
         )
 
 
@@ -115,14 +133,14 @@ def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> 
     if len(replicas) > 1 and row.desired not in (Desired.HOLD, Desired.STANDBY):
         # Retire the whole group. Its new instances wait for that, so replicas of two runs never overlap.
         rows = Allocation.objects.filter(pk__in=[replica.pk for replica in replicas])
-        instances.request_stop(deployment, rows, Desired.RETIRE, f"asked for by {name}", timezone.now())
+        instances.request_stop(deployment, rows, Desired.RETIRE, AskedForBy(name), timezone.now())
     elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
         Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
         wake_nodes([(row.node_id, deployment.pk)])
     elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have not started yet
-        instances.request_next_attempt(deployment, row, f"asked for by {name}", timezone.now())
+        instances.request_next_attempt(deployment, row, AskedForBy(name), timezone.now())
     record_timeline_event(
-        deployment, EventKind.ALLOCATION, f"{name} asked to restart {row}"[:160], allocation=row, actor=actor
+        deployment, EventKind.ALLOCATION, ServiceRestartRequested(name, row.name), allocation=row, actor=actor
     )
 
 
@@ -152,13 +170,13 @@ def request_allocation_start(
             record_timeline_event(
                 deployment,
                 EventKind.ALLOCATION,
-                f"{name} started {row} again"[:160],
+                ServiceStartRequested(name, row.name),
                 allocation=row,
                 actor=actor,
             )
             discard_results_for_start(replicas, resume)
             for replica in replicas:
-                instances.request_next_attempt(deployment, replica, f"started by {name}", timezone.now())
+                instances.request_next_attempt(deployment, replica, StartedBy(name), timezone.now())
 
 
 def _require_readmission(deployment: Deployment, ended: Sequence[Allocation]) -> None:
@@ -185,9 +203,10 @@ def _lock_and_advance(allocation: Allocation) -> Iterator[tuple[Deployment, Allo
             start_hint = f"start it again when it has ended: {DMS} start {deployment.pk[:8]}"
             raise Refusal(
                 "deployment_not_running",
-                f"{deployment.name} is {deployment.status}: single allocations can be changed only while it is Running",
+                f"{deployment.name} is {get_state_label(deployment.status).lower()}: "
+                "single services can be changed only while it is running",
                 status=409,
-                hint=start_hint if ending else "wait until the deployment is Running, or stop it",
+                hint=start_hint if ending else "wait until the deployment is running, or stop it",
             )
         # Reload under the lock: the caller's object may be stale.
         row = Allocation.objects.select_related("node").get(pk=allocation.pk)
@@ -201,9 +220,9 @@ def _require_running(deployment: Deployment, row: Allocation) -> None:
     if ended or row.desired in states.UNWANTED:
         raise Refusal(
             "allocation_not_running",
-            f"{row} is {row.status}{'' if ended else ': it is being stopped'}",
+            f"{row.name} is {row.status}{'' if ended else ': it is being stopped'}",
             status=409,
-            hint=f"{DMS} start {deployment.pk[:8]} {row} starts it again",
+            hint=f"{DMS} start {deployment.pk[:8]} {row.name} starts it again",
         )
 
 
@@ -297,8 +316,8 @@ def start_ended_deployment(
             ]
         )
 
-        action_text = "woke it" if deployment.asleep_at else "started it again"
-        record_timeline_event(deployment, EventKind.START, f"{name} {action_text}", actor=actor)
+        event = DeploymentStartRequested(name, was_asleep=deployment.asleep_at is not None)
+        record_timeline_event(deployment, EventKind.START, event, actor=actor)
         record_succession(deployment, predecessor_rows)
         if not predecessor_rows and had_successor(deployment):
             transfer_publications(deployment, ensemble, replaces=False, now=now)
@@ -308,7 +327,7 @@ def start_ended_deployment(
         discard_results_for_start(starting, resume)
         for row in starting:
             if row.desired != Desired.RETIRE:
-                instances.request_next_attempt(deployment, row, f"started by {name}", now)
+                instances.request_next_attempt(deployment, row, StartedBy(name), now)
         advance_without_bids(deployment)
     return sorted(map(str, starting)) or sorted(ensemble.allocations)
 
@@ -317,9 +336,14 @@ def _was_stopped_before_pause(deployment: Deployment, row: Allocation) -> bool:
     """Return whether an instance was stopped individually, and so stays stopped when its deployment resumes."""
     if row.desired != Desired.STOP:
         return False
-    return not was_stopped_by_pause(
-        row.desired_reason, sleeping=deployment.sleeping, failure=deployment.failure
-    )
+    if row.desired_reason_code is None:
+        return not was_stopped_by_pause(
+            row.desired_reason, sleeping=deployment.sleeping, failure=deployment.failure
+        )
+    reason = row.desired_reason_statement
+    if deployment.sleeping:
+        return reason != DeploymentSleeps()
+    return reason not in (DeploymentSleeps(), DeploymentShutDown(), deployment.failure_statement)
 
 
 def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
@@ -340,7 +364,7 @@ def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocatio
             break
         failed = {name: key for name, key in failed.items() if name not in needed}
     Allocation.objects.filter(pk__in=failed.values()).update(
-        desired=Desired.STOP, desired_reason="it had failed before the pause"
+        desired=Desired.STOP, **build_desired_reason_columns(FailedBeforePause())
     )
     return waking
 
@@ -349,9 +373,9 @@ def reopen_deployment(deployment: Deployment, deadline_at: datetime) -> None:
     """Set an ended deployment's desired state to RUN, and clear its outcome. The next step derives its status."""
     values: dict[str, object] = {
         "desired": Desired.RUN,
-        "failure": "",
+        **build_reason_columns(None, "failure"),
         "outcome": "",
-        "reason": "",
+        **build_reason_columns(None),
         "reasons": [],
         "predecessors": [],
         "completed_at": None,
@@ -382,14 +406,14 @@ def _require_startable(deployment: Deployment) -> None:
     if deployment.status not in states.TERMINAL or deployment.delete_wanted:
         raise Refusal(
             "deployment_not_ended",
-            f"{deployment.name} is {deployment.status}",
+            f"{deployment.name} is {get_state_label(deployment.status).lower()}",
             status=409,
-            hint="wait until it has ended" if deployment.stopping else "name an allocation that has ended",
+            hint="wait until it has ended" if deployment.stopping else "name a service that has ended",
         )
     if names := list_unreached_hosts(deployment):
         raise Refusal(
             "end_unconfirmed",
             f"{', '.join(names)} could not be told yet to stop, and may still run a part of {deployment.name}",
             status=409,
-            hint="wait until its outcome is no longer unconfirmed, or deploy the ensemble again",
+            hint="wait until its outcome is no longer unconfirmed, or deploy its file again",
         )

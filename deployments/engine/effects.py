@@ -48,7 +48,7 @@ def predict_facts_after(facts: DeploymentFacts, action: plan.Action, now: dateti
                 asleep=facts.asleep or action.sleeps_on,
             )
         case plan.Suspend():
-            return replace(facts, desired=Desired.STOP, reason="", reasons=())
+            return replace(facts, desired=Desired.STOP, reason=None, reasons=())
         case plan.AllowQueueing():
             until = now + timedelta(seconds=NUMBERS.queue_wait_s)
             return replace(
@@ -106,7 +106,7 @@ def _predict_recovery_action(
     return replace(
         facts,
         recoveries=others,
-        reason="",
+        reason=None,
         deadline_at=_renew_deadline(facts, now) if facts.launching else facts.deadline_at,
         update=facts.update and replace(facts.update, changed_at=now),
     )
@@ -197,7 +197,7 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
                 instance,
                 status=AllocationStatus.TERMINATED if instance.live else instance.status,
                 cause=Cause.ABANDONED,
-                detail=action.reason,
+                detail=str(action.reason),
                 desired_attempt=0,
                 checkpoint_due=True,
                 checkpoint_problem="",
@@ -208,7 +208,7 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
                 instance, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE
             )
             evicted = isinstance(action, plan.Evict)
-            instance = replace(instance, evicted=evicted, pause_reason=action.reason[:120] if evicted else "")
+            instance = replace(instance, evicted=evicted, pause_reason=action.reason if evicted else None)
             instance = replace(instance, current=instance.current and not isinstance(action, plan.Drop))
             instance = replace(instance, interruption=action.interruption or instance.interruption)
             if isinstance(action, plan.Retire) and action.discards_results:
@@ -224,7 +224,7 @@ def _predict_instance(facts: DeploymentFacts, instance: Instance, action: plan.I
         case plan.WriteOff():
             status = derive_write_off_status(instance.desired)
             return replace(
-                instance, status=status, cause=action.cause, detail=action.reason, desired_attempt=0
+                instance, status=status, cause=action.cause, detail=str(action.reason), desired_attempt=0
             )
     return replace(instance, leased=False)  # LiftLease
 
@@ -266,7 +266,7 @@ def apply_desired_to_part(part: PartFacts, desired: Desired, now: datetime) -> P
     """Return a part after the desired state of some of its instances has changed to `desired`."""
     if starts_new_work(part.state, desired):
         part = replace(part, heard_at=now, lost_at=None, left_at=None, stop_asked_at=None, tries=0)
-        part = replace(part, refusal="", refusal_lines=(), abandoned="")
+        part = replace(part, refusal="", refusal_lines=(), abandoned=None)
     part = replace(
         part, generation=part.generation + 1, state=derive_requested_part_state(part.state, desired)
     )

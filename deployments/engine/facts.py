@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 
+from capabilities.rules.statements import Statement
 from deployments.engine.rules.phases import DISPATCHED, Phase
 from deployments.engine.subjects import (
     Instance,
@@ -87,7 +88,7 @@ class DeploymentProblem:
     """The worst problem of a started deployment. `restless`: an instance keeps ending before it is up."""
 
     restless: bool = False
-    text: str = ""
+    reason: Statement | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +97,7 @@ class DeploymentFacts:
 
     id: str
     desired: Desired = Desired.RUN
-    failure: str = ""  # why it ends as Failed
+    failure: Statement | None = None  # why it ends as Failed
     series: Series = NO_SERIES
     version: Mapping[str, DesiredAllocation]  # the allocations of the desired version, by name
     instances: tuple[Instance, ...] = ()  # sorted by start level
@@ -112,7 +113,7 @@ class DeploymentFacts:
     covered: frozenset[str] = frozenset()  # in `primaries`: the ensemble nodes that have a standby
 
     status: Status = Status.PREPARING
-    reason: str = ""
+    reason: Statement | None = None
     reasons: tuple[ReasonLine, ...] = ()
     changed_at: datetime  # when the status last changed
     begun_at: datetime  # when it was submitted or last started
@@ -128,13 +129,13 @@ class DeploymentFacts:
     awaits: bool = False  # it waits for other work to end
     may_sleep: bool = False
     asleep: bool = False  # it went to sleep, and has not regained its capacity yet
-    offline_reason: str = ""  # why its machine cannot wake it; only read while it wakes
+    offline_reason: Statement | None = None  # why its machine cannot wake it; only read while it wakes
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None
 
-    forbidden: str = ""  # why it may not be launched, e.g. its owner lost the permission
-    stalled: str = ""  # why it counts as stuck since a restart of this site
+    forbidden: Statement | None = None  # why it may not be launched, e.g. its owner lost the permission
+    stalled: Statement | None = None  # why it counts as stuck since a restart of this site
     awake_at: datetime | None = None  # the end of this site's last stall; only read if it has parts
     unlinked: str = ""  # what the private network lacks, while new instances wait for it
     setbacks: int = 0  # how many rounds of this launch a provider has ended

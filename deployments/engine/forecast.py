@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundWon
-from deployments.engine.plan import Action, Commit, RequestBids, format_instance_names
+from deployments.engine.plan import Action, Commit, RequestBids, list_service_names
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules import rollout, standby
 from deployments.engine.rules.batches import group_instances
@@ -16,6 +16,8 @@ from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.wording import format_host_name
 from deployments.engine.subjects import Instance, MachineFacts, PartFacts
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
+from deployments.statements.groups import format_group_names
+from deployments.statements.lists import format_names
 
 # Each step reads all instances, and a chain of dependencies takes one step for each of them.
 STEPS_MAX: Final = 64
@@ -116,9 +118,12 @@ def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterat
         return
     if facts.missing and facts.desired is Desired.RUN:
         reason = f" ({facts.reason})" if facts.reason else ""
-        yield f"a place for {', '.join(facts.list_ensemble_nodes(facts.missing))}{reason}"
-    yield from (f"a place for a standby of {node}" for node in standby.count_missing_standbys(facts))
-    yield from (f"the restore of the volumes of {node}" for node in facts.recoveries)
+        yield f"a place for {format_group_names(facts.list_ensemble_nodes(facts.missing))}{reason}"
+    yield from (
+        f"a place for a standby of {format_group_names([node])}"
+        for node in standby.count_missing_standbys(facts)
+    )
+    yield from (f"the restore of the volumes of {format_group_names([node])}" for node in facts.recoveries)
     yield from (f"the end of {predecessor}" for predecessor in facts.predecessors if predecessor.stopping)
     by_template = group_instances(
         facts.live,
@@ -126,7 +131,7 @@ def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterat
     )
     for template, instances in by_template.items():
         if template:
-            yield template.format(format_instance_names(instances))
+            yield template.format(format_names(list_service_names(instances)))
     if facts.update is not None and facts.update.state in DECISIONS:
         yield DECISIONS[facts.update.state]
     for part in facts.parts.values():

@@ -11,6 +11,7 @@ from datetime import datetime
 from django.db.models import QuerySet
 
 from capabilities.rules.snapshot import read_once
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules.recovery import list_network_sharers
 from deployments.lifecycle.allocation.services.checkpoints import (
     NOT_DUE,
@@ -28,6 +29,7 @@ from deployments.lifecycle.version.selectors import (
     load_version_ensemble,
 )
 from deployments.models import STOPPING, Allocation, Deployment
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.placement.services.commit import recommit_instances
 from deployments.remote.services.parts import (
     build_address_environment,
@@ -38,6 +40,7 @@ from deployments.remote.services.parts import (
 )
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.parts import add_default_environment
+from deployments.statements.pauses import MachineBidsAgain
 from deployments.storage.volume.homes import record_volumes_left_behind
 from node.machine.services.ledger import clear_reservation_expiry
 from node.models import Node
@@ -132,6 +135,7 @@ def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: dateti
                 execution_id="",
                 reason="",
                 detail="",
+                give_back_reason=None,
                 health="",
                 early_ends=0,
                 up_at=None,
@@ -140,31 +144,33 @@ def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: dateti
             )
         else:
             row.early_ends = 0
-            schedule_next_attempt(row, row.desired_reason, now, pause_s=0.0, scope=None)
+            schedule_next_attempt(row, row.desired_reason_statement, now, pause_s=0.0, scope=None)
 
 
 def resume_paused(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:
     """Start paused instances whose machines have bid. Those on other sites follow in the engine's next step."""
     for row in rows.select_related("node"):
-        request_next_attempt(deployment, row, "its machine takes it again", now)
+        request_next_attempt(deployment, row, MachineBidsAgain(), now)
     resume_ended(deployment, rows.filter(node__site=""), now)
 
 
 def request_stop(
-    deployment: Deployment, rows: QuerySet[Allocation], desired: Desired, reason: str, now: datetime
+    deployment: Deployment, rows: QuerySet[Allocation], desired: Desired, reason: Statement, now: datetime
 ) -> None:
     """Request that instances stop or retire, on this site or another."""
     request_instances_stop(rows, desired, reason)
     push_desired_to_parts(deployment, set(rows.values_list("node__site", flat=True)), desired, now, rows)
 
 
-def request_next_attempt(deployment: Deployment, row: Allocation, reason: str, now: datetime) -> None:
+def request_next_attempt(deployment: Deployment, row: Allocation, reason: Statement, now: datetime) -> None:
     """Request the next attempt of an instance. If it has ended, the engine commits capacity for it again."""
     rows = Allocation.objects.filter(pk=row.pk)
     if row.interruption or row.checkpoint_due:
         rows.update(interruption=None, **NOT_DUE)
     if row.status in ALLOCATION_TERMINAL or row.node.site:
-        rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_reason=reason[:120])
+        rows.update(
+            desired=Desired.RUN, desired_attempt=row.attempt + 1, **build_desired_reason_columns(reason)
+        )
         if row.status not in ALLOCATION_TERMINAL:
             push_desired_to_parts(deployment, {row.node.site}, Desired.RUN, now, rows)
         return

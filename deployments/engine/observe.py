@@ -16,7 +16,9 @@ from django.db.models.functions import Coalesce
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from capabilities.rules.statements import PlainText, Statement
 from capabilities.selectors import get_site_context
+from capabilities.statement_columns import load_reason
 from deployments import models
 from deployments.engine.facts import BiddingState, DeploymentFacts, DeploymentProblem, RoundOpen
 from deployments.engine.rules import restores
@@ -34,9 +36,9 @@ from deployments.lifecycle.version.selectors import (
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.placement.queue.services.queue import explain_lost_permission
 from deployments.remote.lending.pauses import find_evicting_pauses
-from deployments.remote.rules.offline import find_pause_reason
+from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
-from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, Cause
+from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, Cause
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -49,8 +51,10 @@ from deployments.rules.states import (
     Status,
 )
 from deployments.rules.versions import DesiredAllocation
-from deployments.services.deadlines import describe_stall_after_restart, list_worker_restarts
+from deployments.services.deadlines import explain_stall_after_restart, list_worker_restarts
 from deployments.services.timeline import load_last_start_time
+from deployments.statements.absences import SiteAgreementEnded, SiteSilentTooLong
+from deployments.statements.launch import UnreadableFile
 from deployments.storage.recovery.progress import load_recoveries
 from deployments.storage.recovery.selectors import is_node_gone
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
@@ -74,7 +78,8 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "started_at", "up_at",
-    "blocked_by", "blocked_reason", "leave_reason", "evicted", "desired_reason",
+    "blocked_by", "blocked_reason", "leave_reason", "evicted",
+    "desired_reason", "desired_reason_code", "desired_reason_fields", "give_back_reason",
     "contract__ends_at", "contract__leave_at", "deployment_id",
     "interruption", "checkpoint", "checkpoint_due", "checkpoint_problem", "resume", "results_since", "owner__kind",
 )  # fmt: skip
@@ -116,7 +121,7 @@ def _build_facts(
     facts = DeploymentFacts(
         id=deployment.pk,
         desired=Desired(deployment.desired),
-        failure=deployment.failure,
+        failure=deployment.failure_statement,
         series=deployment.parent_series,
         version=version,
         instances=instances,
@@ -126,7 +131,7 @@ def _build_facts(
         update=load_update_facts(deployment),
         moved_at=find_last_move_time(deployment) if may_move else None,
         status=Status(deployment.status),
-        reason=deployment.reason,
+        reason=deployment.reason_statement,
         reasons=tuple(deployment.reasons),
         changed_at=deployment.updated_at,
         begun_at=deployment.created_at,
@@ -143,7 +148,7 @@ def _build_facts(
         queued=deployment.queued_at is not None,
         queue_until=deployment.queue_until,
         forbidden=unreadable or explain_lost_permission(deployment),
-        stalled=describe_stall_after_restart(deployment, now),
+        stalled=explain_stall_after_restart(deployment, now),
         awake_at=find_listening_start() if parts else None,
         unwaited=load_non_blocking_allocations(deployment) if has_unready else NonBlockingAllocations(),
         trouble=DeploymentProblem(*find_worst_problem(deployment)) if has_problem else DeploymentProblem(),
@@ -155,7 +160,7 @@ def _build_facts(
         ended_rounds = ended.order_by().values("round").distinct().count()
         facts = replace(facts, begun_at=started_at, setbacks=ended_rounds)
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
-        facts = replace(facts, offline_reason=sleeper.describe())
+        facts = replace(facts, offline_reason=explain_wait(sleeper.instance.node.name, sleeper.absence, now))
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):
         facts = replace(facts, group_failures=_load_group_failures(deployment, facts))
     if targets := restores.map_restore_targets(facts):
@@ -182,14 +187,14 @@ def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict
     }
 
 
-def _load_desired_version(deployment: Deployment) -> tuple[Mapping[str, DesiredAllocation], str]:
-    """Return the desired version and an error text. If it is unreadable, the deployment can still fail or stop."""
+def _load_desired_version(deployment: Deployment) -> tuple[Mapping[str, DesiredAllocation], Statement | None]:
+    """Return the desired version and why it is unreadable, if so. Then the deployment can still fail or stop."""
     try:
-        return load_scaled_allocations(deployment), ""
+        return load_scaled_allocations(deployment), None
     except ValueError as error:
         if not deployment.stopping and (deployment.running_at or deployment.status == Status.UPDATING):
             raise  # an empty version would retire the running instances
-        return {}, f"its ensemble cannot be read: {error}"
+        return {}, UnreadableFile(str(error)[:1000])
 
 
 def _build_instances(
@@ -203,7 +208,7 @@ def _build_instances(
             machines[key] = replace(machines[key], offboarded=True)
     if rows and rows[0].owner__kind == Identity.Kind.PEER:
         for key, pause in find_evicting_pauses(deployment, now).items():
-            reason = pause.describe(machines[key].name, now)
+            reason = pause.explain_eviction(machines[key].name, now)
             machines[key] = replace(machines[key], reclaimed=True, reclaim_reason=reason)
     for row in rows:
         contract_ends = row.contract__leave_at is not None and row.contract__leave_at <= now
@@ -229,7 +234,7 @@ def _build_instances(
             # An instance cannot outlive its contract, so it must be free to move before that ends.
             bound_to_machine=wanted is not None and wanted.bound_to_machine and not contract_ends,
             evicted=bool(row.evicted),
-            pause_reason=row.desired_reason if row.evicted else "",
+            pause_reason=_load_desired_reason(row) if row.evicted else None,
             interruption=row.interruption and Interruption(row.interruption),
             resume=row.resume and Resume(row.resume),
             results_since=row.results_since or 0,
@@ -253,7 +258,18 @@ def _build_instances(
             cause=row.reason,
             detail=row.detail,
             exit_code=row.exit_code,
+            give_back_reason=_load_give_back_reason(row),
         )
+
+
+def _load_desired_reason(row: Any) -> Statement | None:
+    return load_reason(row.desired_reason_code, row.desired_reason_fields, row.desired_reason)
+
+
+def _load_give_back_reason(row: Any) -> Statement | None:
+    if row.give_back_reason is None or row.reason not in GIVEN_BACK:
+        return None
+    return load_reason(row.give_back_reason["code"], row.give_back_reason["fields"], row.detail)
 
 
 def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> MachineFacts:
@@ -323,20 +339,22 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             trouble=row.trouble,
             refusal=str(row.problem.get("detail", "")),
             refusal_lines=parse_refusal_reasons(row.problem, name),
-            abandoned=_find_abandonment_reason(deployment, row, name, now) if row.lost_at else "",
+            abandoned=_find_abandonment_reason(deployment, row, name, now) if row.lost_at else None,
         )
     return parts
 
 
-def _find_abandonment_reason(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
+def _find_abandonment_reason(
+    deployment: Deployment, part: models.Part, name: str, now: datetime
+) -> Statement | None:
     if part.problem.get("parted"):
-        return str(part.problem["parted"])
+        return PlainText(str(part.problem["parted"]))
     if part.site in get_site_context().ended:
-        return f"this site has ended its agreement with {name}"
+        return SiteAgreementEnded(name)
     restarts = list_worker_restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now)
     if restarts.exists():
-        return f"{name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
-    return ""
+        return SiteSilentTooLong(name, part.heard_at)
+    return None
 
 
 def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
@@ -351,7 +369,7 @@ def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
         budget_s=row.budget_s,
         downtime_s=measure_downtime_s(row.confirmed_at, now) if overdue else 0.0,
         committed_until=row.committed_until,
-        parted=f"this site has ended its agreement with {deployment.owner}" if parted else "",
+        parted=SiteAgreementEnded(str(deployment.owner)) if parted else None,
     )
 
 

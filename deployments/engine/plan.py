@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.failures import Cause
@@ -19,10 +20,10 @@ class Action:
     """Something that the engine does, and why."""
 
     verb: ClassVar[str]
-    reason: str
+    reason: Statement
 
     def __str__(self) -> str:
-        return f"{self.verb}{' ' if self.subject else ''}{self.subject}: {self.reason}"
+        return f"{self.verb}{' ' if self.subject else ''}{self.subject}: {self.reason or ''}"
 
     @property
     def subject(self) -> str:
@@ -38,8 +39,8 @@ class InstanceAction(Action):
 
     @property
     def subject(self) -> str:
-        """The names of the instances."""
-        return format_instance_names(self.instances)
+        """The names of the instances, each with its ensemble node."""
+        return ", ".join(map(str, self.instances))
 
     @property
     def keys(self) -> frozenset[str]:
@@ -232,6 +233,7 @@ class StopPredecessors(Action):
 class UpdateAction(Action):
     """Change the state of the update. `failed` is the instance that did not become ready."""
 
+    reason: Statement | None  # type: ignore[assignment]  # an update that succeeds has none
     state: UpdateState
     lines: tuple[ReasonLine, ...] = ()
     failed: Instance | None = None
@@ -330,14 +332,14 @@ class Fail(Action):
 class StepPlan:
     """The actions of one step, in their order.
 
-    `expected` are the facts once the plan is applied, with the status and its reason. `news` is the sentence for the
+    `expected` are the facts once the plan is applied, with the status and its reason. `news` is the event for the
     timeline if the status changes.
     """
 
     facts: DeploymentFacts
     actions: tuple[Action, ...]
     expected: DeploymentFacts
-    news: str = ""
+    news: Statement | None = None
 
     @property
     def empty(self) -> bool:
@@ -353,6 +355,11 @@ class StepPlan:
         return None
 
 
-def format_instance_names(instances: Iterable[Instance]) -> str:
-    """Return the names of the instances, separated by commas."""
-    return ", ".join(map(str, instances))
+def list_service_names(instances: Iterable[Instance]) -> tuple[str, ...]:
+    """Return the names by which people know the instances."""
+    return tuple(instance.name for instance in instances)
+
+
+def list_machine_names(instances: Iterable[Instance]) -> tuple[str, ...]:
+    """Return the sorted names of the instances' machines, each once."""
+    return tuple(sorted({instance.machine.name for instance in instances}))

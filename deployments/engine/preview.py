@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import PlainText
 from deployments.engine.bidding import Bidder, build_machine_facts, build_won_round
 from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundWon
 from deployments.engine.forecast import describe_pending_conditions, forecast_launch_actions
@@ -35,7 +36,7 @@ def preview_launch(trial: TrialRound, now: datetime) -> list[PlannedAction]:
         begun_at=now,
         deadline_at=now + timedelta(seconds=NUMBERS.deployment_deadline_s),
         queue_wanted=deployment.queue_wanted,
-        forbidden=trial.forbidden,
+        forbidden=PlainText(trial.forbidden) if trial.forbidden else None,
     )
     bids: RoundWon | RoundFailed = build_won_round(trial.providers)
     if trial.missing:
@@ -70,5 +71,6 @@ def preview_next_step(deployment: Deployment, now: datetime) -> NextStep:
 
 def _serialize_actions(actions: Iterable[Action]) -> list[PlannedAction]:
     return [
-        PlannedAction(action=action.verb, subject=action.subject, reason=action.reason) for action in actions
+        PlannedAction(action=action.verb, subject=action.subject, reason=str(action.reason or ""))
+        for action in actions
     ]

@@ -40,6 +40,8 @@ from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble import parse_ensemble_document
+from deployments.statements.launch import RestartRefused
+from deployments.statements.requests import AskedForBy, EndedByManagingSite
 
 
 def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) -> Deployment:
@@ -75,7 +77,7 @@ def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) 
         )
         nothing_wanted = all(instance.desired in states.UNWANTED for instance in request.instances)
         if deployment.completed_at is None and nothing_wanted:
-            request_deployment_stop(deployment, f"ended by {invoker}")
+            request_deployment_stop(deployment, EndedByManagingSite(str(invoker)))
             deployment.desired = Desired.STOP
         if request.asleep or deployment.asleep_at:
             # If this site refused to wake the job, it has ended without being stopped.
@@ -134,7 +136,7 @@ def start_legacy_job(invoker: Identity, request: AllocateRequest, now: datetime)
         if ending or (job.committed_until is not None and job.committed_until < now):
             raise Refusal(
                 "commit_expired",
-                f"the commit for ensemble {request.ensemble_id[:8]} has expired",
+                f"the reservation for deployment {request.ensemble_id[:8]} has expired",
                 status=409,
                 hint="ask for bids again",
             )
@@ -154,9 +156,9 @@ def _lock_existing_job(invoker: Identity, request: PartHeader) -> tuple[Deployme
     if job is None:
         raise Refusal(
             "id_taken",
-            f"ensemble {deployment.pk[:8]} exists here, but does not belong to {invoker}",
+            f"deployment {deployment.pk[:8]} exists here, but does not belong to {invoker}",
             status=409,
-            hint="an ensemble's id is made of its orchestrator's peer id and a UUID",
+            hint="a deployment's id is made of its managing site's peer id and a UUID",
         )
     if job.epoch > request.epoch:
         raise jobs.build_stale_epoch_refusal(request.epoch, job.epoch)
@@ -205,7 +207,7 @@ def _apply_desired_states(
     for desired in (state for state in reversed(DESIRED_ORDER) if state in changes):
         changed = Allocation.objects.filter(pk__in=changes[desired])
         if desired in states.UNWANTED:
-            request_instances_stop(changed, desired, f"asked for by {invoker}")
+            request_instances_stop(changed, desired, AskedForBy(str(invoker)))
         elif desired is Desired.RUN:
             starting = list(changed.select_related("node"))
             admission.require_lenders_retired(starting)
@@ -260,7 +262,7 @@ def _restart_instances(
     running = [row for row in rows if row.status not in ALLOCATION_TERMINAL and row.execution_id]
     _accept_results_requests(running, request)
     for row in running:
-        instances.request_next_attempt(deployment, row, f"asked for by {invoker}", now)
+        instances.request_next_attempt(deployment, row, AskedForBy(str(invoker)), now)
     ended = [row for row in rows if row.status in ALLOCATION_TERMINAL]
     if not ended:
         return
@@ -279,7 +281,5 @@ def _restart_instances(
     except Refusal as refusal:
         failed = Allocation.Status.FAILED
         chosen.update(attempt=F("attempt") + 1, status=failed, reason=Cause.REFUSED, detail=refusal.detail)
-        names = ", ".join(map(str, ended))
-        record_timeline_event(
-            deployment, EventKind.ALLOCATION, f"{names} cannot start again: {refusal.detail}"[:1000]
-        )
+        event = RestartRefused(tuple(row.name for row in ended), refusal.detail[:1000])
+        record_timeline_event(deployment, EventKind.ALLOCATION, event)

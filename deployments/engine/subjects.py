@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, derive_phase
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
 from deployments.rules.reasons import ReasonLine
@@ -26,6 +27,7 @@ from deployments.rules.states import (
 )
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import HEALTHY, STARTED
+from deployments.statements.failures import EndCause, build_end_cause
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +41,7 @@ class MachineFacts:
     offline: bool = False  # its worker has stopped on request
     given_up: bool = False  # it is offline, and not expected back
     reclaimed: bool = False  # its drain deadline has passed, or it is closed to this guest
-    reclaim_reason: str = field(default="", compare=False)  # if its owner has taken it back
+    reclaim_reason: Statement | None = field(default=None, compare=False)  # if its owner has taken it back
     offline_since: datetime | None = field(default=None, compare=False)  # also for a node of another site
     draining: bool = False
     moves_services: bool = False  # an operator has asked for that with `drain --move`, and given no deadline
@@ -71,7 +73,7 @@ class Instance:
     uncovered: bool = False  # the contract under which it was placed has ended
     bound_to_machine: bool = False  # it waits for its machine, which has the files of kept containers
     evicted: bool = False  # its last stop was an eviction
-    pause_reason: str = field(default="", compare=False)  # if it is paused
+    pause_reason: Statement | None = field(default=None, compare=False)  # if it is paused
     interruption: Interruption | None = None
     resume: Resume | None = None  # how it continues with its results
     results_since: int = 0  # the results of earlier attempts are discarded
@@ -97,6 +99,7 @@ class Instance:
     cause: str = ""
     detail: str = ""
     exit_code: int | None = None
+    give_back_reason: Statement | None = field(default=None, compare=False)  # if its provider has ended it
 
     phase: Phase = field(init=False)
 
@@ -116,6 +119,16 @@ class Instance:
     def site(self) -> str:
         """The DID of the site that runs it; empty for this one."""
         return self.machine.site
+
+    @property
+    def end_reason(self) -> Statement | None:
+        """The reason that its provider or its machine has given for its end."""
+        return self.give_back_reason or (PlainText(self.detail) if self.detail else None)
+
+    @property
+    def end_cause(self) -> EndCause:
+        """The cause of its last end, with the detail."""
+        return build_end_cause(self.cause, self.detail, self.exit_code)
 
     @property
     def live(self) -> bool:
@@ -206,7 +219,7 @@ class PartFacts:
     trouble: str = ""
     refusal: str = ""  # why the site refused to commit its last bid
     refusal_lines: tuple[ReasonLine, ...] = ()
-    abandoned: str = ""  # why there is no point in waiting for the site once it is lost
+    abandoned: Statement | None = None  # why there is no point in waiting for the site once it is lost
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -220,7 +233,7 @@ class JobFacts:
     budget_s: float | None = None
     downtime_s: float = 0.0  # of this site since `confirmed_at`; only read if it can matter
     committed_until: datetime | None = None
-    parted: str = ""  # why that site may no longer have work here
+    parted: Statement | None = None  # why that site may no longer have work here
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,7 +277,7 @@ class UpdateFacts:
     anywhere: bool = False
     patience_s: float
     changed_at: datetime
-    reason: str = ""
+    reason: Statement | None = None
     move: MoveFacts | None = None
 
     @property

@@ -8,6 +8,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from deployments.engine import admission
 from deployments.engine.advance import advance_without_bids, lock_deployment
 from deployments.models import Allocation
@@ -17,6 +18,7 @@ from deployments.remote.services.bids import require_would_bid
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, UPDATING, Desired
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.pauses import MachineFreeAgain
 
 
 def list_jobs_awaiting_resume() -> list[str]:
@@ -46,10 +48,10 @@ def resume_evicted_job(deployment_id: str, now: datetime) -> None:
         lock_for_commits([deployment])
         try:
             with transaction.atomic():
-                admission.restart_ended_instances(deployment, rows, "its machine is free again", now)
+                admission.restart_ended_instances(deployment, rows, MachineFreeAgain(), now)
         except Refusal as refusal:
             if refusal.code == Cause.RESULTS_INCOMPLETE:  # waiting cannot fix that
-                request_deployment_stop(deployment, refusal.detail, failed=True)
+                request_deployment_stop(deployment, PlainText(refusal.detail), failed=True)
             return
         advance_without_bids(deployment)
 

@@ -13,8 +13,8 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.choice_field import OpenChoiceField
 from capabilities.models import Identity
-from capabilities.rules.statements import Statement
-from capabilities.statement_columns import load_reason
+from capabilities.rules.statements import JsonValue, Statement
+from capabilities.statement_columns import build_reason_columns, load_reason
 from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
 from deployments.rules.failures import Cause, describe_cause
@@ -94,6 +94,7 @@ class Allocation(Recorded):
         "end_reported_at",
         "desired_reason_code",
         "desired_reason_fields",
+        "give_back_reason",
     )
     recorded_as = {
         "blocked_by": "in_way",
@@ -363,6 +364,13 @@ class Allocation(Recorded):
             "Whether the instance was stopped because the machine's owner took the machine back. The "
             "instance continues there later."
         ),
+    )
+    give_back_reason = models.JSONField(
+        "provider's reason",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Why another site has ended or paused this instance, as a code with fields.",
     )
     interruption = models.CharField(  # noqa: DJ001
         max_length=16,
@@ -740,6 +748,11 @@ class Allocation(Recorded):
         if self.prepared_at:
             return "prepared; it starts when what it replaces has ended"
         return "being prepared, while what it replaces goes on"
+
+
+def build_desired_reason_columns(reason: Statement | None) -> dict[str, JsonValue]:
+    """Return the column values for why instances are to stop or to start again. The sentence is cut to fit."""
+    return build_reason_columns(reason, "desired_reason") | {"desired_reason": str(reason or "")[:120]}
 
 
 class AllocationAttempt(models.Model):

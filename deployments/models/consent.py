@@ -11,8 +11,9 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from node.pages.rules.formats import format_time_span
-from node.pages.rules.local_time import format_local_time
+from capabilities.rules.statements import Statement
+from deployments.statements.pauses import OwnerTookMachineBack, OwnerUsesGpu
+from node.pages.rules.local_time import format_local_time, is_today
 
 
 class AcceptedSite(Recorded):
@@ -110,14 +111,16 @@ class LendingPause(Recorded):
         """Return whether the pause applies to a machine, or to one of its GPUs."""
         return self.node_id in (None, node_id)
 
+    def explain_eviction(self, machine: str, now: datetime) -> Statement:
+        """Return why guests leave the machine, and when they may return."""
+        if self.gpu:
+            return OwnerUsesGpu(machine, NUMBERS.gpu_reclaim_quiet_s)
+        shows_date = self.until is not None and not is_today(self.until, now)
+        return OwnerTookMachineBack(machine, self.until, shows_date)
+
     def describe(self, machine: str, now: datetime) -> str:
         """Describe the reason and the end time of the pause, for other sites."""
-        if self.gpu:
-            return (
-                f"the owner of {machine} uses its GPU; "
-                f"guests return {format_time_span(NUMBERS.gpu_reclaim_quiet_s)} after that"
-            )
+        if self.gpu or self.evicts:
+            return self.explain_eviction(machine, now).describe()
         end = f" until {format_local_time(self.until, now)}" if self.until else ""
-        if self.evicts:
-            return f"the owner of {machine} has taken it back{end or ' until further notice'}"
         return f"the owner of this node has paused lending{end}"

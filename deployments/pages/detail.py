@@ -47,6 +47,8 @@ from deployments.rules.events import EventKind
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
+from deployments.statements.failures import ServiceFailed
+from deployments.statements.lists import split_reasons
 from deployments.storage.files.results_copies import find_offline_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.storage.volume.unnamed import list_cascading_volumes
@@ -190,7 +192,14 @@ class DeploymentPage:
         if self.deployment.status != states.FAILED or len(self.instances) != 1:
             return False
         instance = self.instances[0]
-        return instance.status == Allocation.Status.FAILED and instance.why in self.deployment.reason
+        if instance.status != Allocation.Status.FAILED:
+            return False
+        if self.deployment.reason_code is None:  # a release before 0.6 has stored only the sentence
+            return instance.why in self.deployment.reason
+        return any(
+            isinstance(reason, ServiceFailed) and reason.service == instance.name
+            for reason in split_reasons(self.deployment.reason_statement)
+        )
 
     @property
     def kinds(self) -> list[str]:

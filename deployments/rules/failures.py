@@ -71,7 +71,7 @@ CRASHES: Final = frozenset(
     {Cause.EXIT_CODE, Cause.EXITED, Cause.OOM_KILLED, Cause.DISK_LIMIT, Cause.PIDS_LIMIT, Cause.UNHEALTHY}
 )
 LOG_HINT = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
-DISK_HINT = "delete files that it does not need, or raise allocations.{name}.resources.disk.size"
+DISK_HINT = "delete files that it does not need, or give {name} more disk (resources.disk.size)"
 
 # For each cause: what would have been needed, and what to do.
 CAUSES: Mapping[str, tuple[str, str]] = {
@@ -82,7 +82,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.OOM_KILLED: (
         "more memory than its limit",
-        f"raise allocations.{{name}}.resources.ram.size, or make the program use less; then continue with {DMS} apply",
+        f"give {{name}} more memory (resources.ram.size), or make the program use less; then continue with {DMS} apply",
     ),
     Cause.DISK_LIMIT: (
         "more disk than its limit",
@@ -102,11 +102,11 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.MAX_RUNTIME: (
         "an end within its max_runtime",
-        f"raise allocations.{{name}}.max_runtime, or give it less to do; then continue with {DMS} apply",
+        f"give {{name}} a longer max_runtime, or give it less to do; then continue with {DMS} apply",
     ),
     Cause.IDLE_GPUS: (
         "GPUs that are used",
-        "ask the node's owner for more time, or continue when it has work: {start}",
+        "ask the machine's owner for more time, or continue when it has work: {start}",
     ),
     Cause.GPU_FAILED: ("a GPU that works", f"the machine's owner can examine the card with {DMS} doctor"),
     Cause.IMAGE_MISSING: (
@@ -115,11 +115,11 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.IMAGE_UNAUTHORIZED: (
         "an image that may be pulled",
-        "make the image public, or log the node's engine in to the registry",
+        "make the image public, or log the machine's engine in to the registry",
     ),
     Cause.REGISTRY_UNREACHABLE: (
         "a registry that answers",
-        "check the node's network, or load the image on the node beforehand",
+        "check the machine's network, or load the image on the machine beforehand",
     ),
     Cause.BUILD_FAILED: (
         "an image that can be built",
@@ -130,23 +130,23 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "correct its command, image or options; the message comes from the executor",
     ),
     Cause.CONFINEMENT: (
-        "options that the node's owner allows",
-        "remove the option, or ask the node's owner to allow it",
+        "options that the machine's owner allows",
+        "remove the option, or ask the machine's owner to allow it",
     ),
-    Cause.ENGINE_UNREACHABLE: ("an engine that answers", f"{DMS} doctor on the node says what is missing"),
+    Cause.ENGINE_UNREACHABLE: ("an engine that answers", f"{DMS} doctor on the machine says what is missing"),
     Cause.ENGINE_RESTARTED: (
         "an engine that keeps running",
         "deploy it again, or let it restart by itself (failure_recovery)",
     ),
     Cause.CUT_OFF: (
-        "a node that reaches its site",
-        "it restarts when the node is back, or on another node (failure_recovery: redeploy)",
+        "a machine that reaches its site",
+        "it restarts when the machine is back, or on another one (failure_recovery: redeploy)",
     ),
     Cause.REFUSED: ("a site that keeps its place free", "start it again later, or deploy it again"),
     Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "fix what it depends on, and start both again"),
     Cause.NODE_LOST: (
-        "a node that keeps reporting",
-        "start it again when the node is back, or let it move by itself (failure_recovery: redeploy)",
+        "a machine that keeps reporting",
+        "start it again when the machine is back, or let it move by itself (failure_recovery: redeploy)",
     ),
     Cause.STOPPED_THERE: ("a site that keeps it running", "ask the operator of that site, or start it again"),
     Cause.LEASE_OVER: (
@@ -162,7 +162,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         f"continue: {{start}}; for more time, ask the lender to raise offline_days, or use {DMS} costs budget set",
     ),
     Cause.UNCONFIRMED: (
-        "a site or node that confirms its end",
+        "a site or machine that confirms its end",
         "wait: it is stopped as soon as that answers",
     ),
     Cause.ABANDONED: (
@@ -177,22 +177,25 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         ),
     ),
     Cause.GONE: (
-        "an allocation that runs until it is stopped",
+        "a service that runs until it is stopped",
         "something removed it from the machine; deploy it again",
     ),
 }
-DEFAULT_EXPLANATION = ("an allocation that runs without failure", LOG_HINT)
+DEFAULT_EXPLANATION = ("a service that runs without failure", LOG_HINT)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
 MACHINE_CAUSES: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
 # An instance with one of these causes may still run, so a later report of its machine counts.
 UNCONFIRMED_CAUSES: Final = frozenset({Cause.UNCONFIRMED, Cause.ABANDONED})
 ENDED_BY_PROVIDER: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
+# A provider has ended the instance by itself, and its report says why.
+GIVEN_BACK: Final = frozenset({*ENDED_BY_PROVIDER, Cause.EVICTED, Cause.SITE_OFFLINE})
 # After these ends, an instance needs another place.
 PLACE_LOST: Final = frozenset({*ENDED_BY_PROVIDER, Cause.EVICTED, Cause.NODE_LOST, Cause.GPU_FAILED})
 CAUSE_LABELS: Mapping[str, str] = {
     Cause.OOM_KILLED: "killed for memory",
     Cause.IDLE_GPUS: "idle GPUs",
     Cause.GPU_FAILED: "faulty GPU",
+    Cause.NODE_LOST: "machine lost",
 }
 
 
@@ -200,22 +203,6 @@ def describe_cause(cause: str, detail: str = "") -> str:
     """Return a cause in words with its detail, such as `exit code 2` or `disk limit: more than 64 MiB`."""
     label = CAUSE_LABELS.get(cause, cause.replace("_", " "))
     return detail if detail.startswith(label) else f"{label}: {detail}" if detail else label
-
-
-def describe_allocation_failure(allocation: object, cause: str, detail: str = "") -> str:
-    """Return the sentence that an allocation has failed, or that its machine has ended it."""
-    if cause == Cause.EVICTED:
-        return f"{allocation} was {describe_cause(cause, detail)}"
-    if cause in MACHINE_CAUSES:
-        return f"{allocation} ended: {describe_cause(cause, detail)}"
-    reason = describe_cause(cause, detail)
-    if describe_cause(cause).endswith("failed"):
-        return f"{allocation}: {reason}"
-    return (
-        f"{allocation} failed{' with ' if cause == 'exit_code' else ': '}{reason}"
-        if reason
-        else f"{allocation} failed"
-    )
 
 
 def build_failure_reason(

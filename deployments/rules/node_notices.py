@@ -5,15 +5,14 @@ Releases before 0.6 store, send and read only the lines. Later ones add a docume
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from typing import Final, TypedDict
 
 from capabilities.rules.statements import PlainText, Statement, load_statement
 from deployments.rules.events import TEXT_MAX
+from deployments.rules.received_statements import load_received_statement
 
 NOTICES_MAX: Final = 100
-DOCUMENT_MAX_BYTES: Final = 3 * TEXT_MAX
 
 
 class NoticeDocument(TypedDict):
@@ -59,10 +58,4 @@ def _dump_notice(notice: Statement) -> NoticeDocument:
 def _parse_notice(document: dict[str, object]) -> Statement:
     """Return a received notice, or its text if its fields cannot be stored or described."""
     text = str(document.get("text") or "").replace("\x00", "").encode(errors="replace").decode()[:TEXT_MAX]
-    notice = load_statement(document.get("code"), document.get("fields"), text)
-    try:
-        stored = json.dumps(_dump_notice(notice), allow_nan=False, ensure_ascii=False).encode()
-    except (ArithmeticError, LookupError, ValueError):
-        return PlainText(text)
-    has_null = any("\x00" in field for field in notice.list_texts())
-    return PlainText(text) if has_null or len(stored) > DOCUMENT_MAX_BYTES else notice
+    return load_received_statement(document.get("code"), document.get("fields"), text)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import TypedDict, cast
 
-from capabilities.rules.legacy_text import OversizeHint, OversizeScope, parse_shortage_causes
 from capabilities.rules.refusal import Reason
 
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
@@ -16,8 +15,6 @@ VOLUME_HERE = "volume.here"
 LENDING = "lending"
 # The check of a machine that offers nothing.
 NOT_ONBOARDED = "onboarding"
-# So begins the reason of a deployment in the queue.
-QUEUED_PREFIX = "queued: "
 
 
 class ReasonLine(TypedDict):
@@ -94,48 +91,3 @@ def describe_reason(reason: ReasonLine) -> str:
     if reason.get("check") in ("volume", VOLUME_HERE) and not needed and reason.get("hint"):
         text += f" ({reason['hint']})"  # its owner has to choose
     return text
-
-
-def describe_placement_failure(missing: Sequence[str], reasons: Sequence[ReasonLine]) -> str:
-    """Return one sentence why ensemble nodes were not placed, with the decisive reason."""
-    nodes = ", ".join(missing)
-    if not reasons:
-        return f"not placed: no node answered for {nodes}"
-    reasons = sort_reasons(reasons)
-    more = len(reasons) - 1
-    rest = f" (and {more} more reason{'s' if more > 1 else ''})" if more else ""
-    summary = describe_reason(reasons[0])
-    if oversize := OversizeHint.parse(reasons[0].get("hint", ""), OversizeScope.ALL_MACHINES):
-        summary += f"; {oversize.scope.value}"
-    return f"not placed: {nodes}: {summary}{rest}"
-
-
-def describe_shortage(reasons: Iterable[ReasonLine]) -> str:
-    """Return what a queued deployment needs and how much of it is free."""
-    parts = []
-    for reason in reasons:
-        needed, available = reason.get("needed", ""), reason.get("available", "")
-        if reason.get("check") in {"ports", "executor"}:
-            parts.append(reason.get("message", ""))
-        elif needed and available and reason.get("check") != "draining":
-            parts.append(f"{needed} wanted, {available} free")
-            parts.append(parse_shortage_causes(reason.get("message", "")))
-        else:
-            parts.append(describe_reason(reason))
-    return "; ".join(filter(None, dict.fromkeys(parts)))
-
-
-def format_queue_reason(reasons: Iterable[ReasonLine]) -> str:
-    """Return the reason of a deployment in the queue."""
-    return f"{QUEUED_PREFIX}{describe_shortage(reasons)}"
-
-
-def describe_missed_deadline(status: str, waited: Sequence[ReasonLine]) -> str:
-    """Return a sentence that the deadline has passed, and what the deployment was waiting for."""
-    names = [
-        f"{reason['subject']} ({reason['available']})" if reason["peer"] else reason["subject"]
-        for reason in waited
-    ]
-    more = f" and {len(names) - 3} more" if len(names) > 3 else ""
-    rest = f": waited for {', '.join(names[:3])}{more}" if names else ""
-    return f"the deadline passed while {status}{rest}"

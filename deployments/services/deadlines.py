@@ -11,11 +11,12 @@ from typing import Any
 from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.models import Deployment
 from deployments.rules import states
+from deployments.statements.launch import StalledAfterRestart
 from node.machine.services.hardware import WORKER_STARTED
 from node.models import NodeEvent
-from node.pages.rules.formats import format_time_span
 
 
 def list_worker_restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[NodeEvent]:
@@ -29,8 +30,8 @@ def list_worker_restarts(node: Any, since: Any, limit_s: float, now: datetime) -
     return NodeEvent.objects.filter(node=node, kind=WORKER_STARTED, at__gt=since, at__lte=until)
 
 
-def describe_stall_after_restart(deployment: Deployment, now: datetime) -> str:
-    """Return why the deployment has to be placed again: it has not advanced since a restart. Otherwise return "".
+def explain_stall_after_restart(deployment: Deployment, now: datetime) -> Statement | None:
+    """Return why the deployment has to be placed again: it has not advanced since a restart. Otherwise return None.
 
     A deployment that all sites have accepted continues.
     """
@@ -40,13 +41,13 @@ def describe_stall_after_restart(deployment: Deployment, now: datetime) -> str:
     }
     limit_s = 0.0 if deployment.launched else limits.get(deployment.status, 0.0)
     if deployment.site or not limit_s or deployment.updated_at > now - timedelta(seconds=limit_s):
-        return ""
+        return None
     if not list_worker_restarts(deployment.orchestrator_id, deployment.updated_at, limit_s, now).exists():
-        return ""
+        return None
     parts = deployment.parts.filter(epoch=deployment.attempt)
     if (
         deployment.status == states.COMMITTING
         and not parts.exclude(state=states.PartState.ALLOCATED).exists()
     ):
-        return ""
-    return f"still {deployment.status} {format_time_span(limit_s)} after a restart of this site's worker"
+        return None
+    return StalledAfterRestart(states.Status(deployment.status), limit_s)

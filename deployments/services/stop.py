@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any
 
 from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.rules.statements import PlainText, Statement
+from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import STOPPING, Allocation, Deployment
@@ -21,8 +20,8 @@ from deployments.rules.states import Desired
 from deployments.selectors import build_launched_filter
 from deployments.services.sleep import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.requests import AnnouncedRuntimeExceeded, MaxRuntimeReached
 from node.models import Node
-from node.pages.rules.formats import format_time_span
 from node.wake import enqueue_on_commit
 
 ADVANCE_TASK = "workers.tasks.orchestrate.advance"
@@ -30,18 +29,17 @@ ADVANCE_TASK = "workers.tasks.orchestrate.advance"
 
 @transaction.atomic(savepoint=False)
 def request_deployment_stop(
-    deployment: Deployment, text: Statement | str, *, actor: str = "", failed: bool = False, code: str = ""
+    deployment: Deployment, reason: Statement, *, actor: str = "", failed: bool = False
 ) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
-    It does not start by itself afterwards. `code` is stored with the event.
-    Return 1 for the first request, 0 for others.
+    It does not start by itself afterwards. Return 1 for the first request, 0 for others.
     """
     # Without the lock, a wake or a sleep could come between the two updates, and undo the stop.
     list(Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk).values_list("pk"))
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     requested = (
-        request_deployment_failure(deployment, text) if failed else running.update(desired=Desired.STOP)
+        request_deployment_failure(deployment, reason) if failed else running.update(desired=Desired.STOP)
     )
     if clear_pause_marks([deployment]):
         requested = 1
@@ -49,19 +47,17 @@ def request_deployment_stop(
         sites = list(deployment.parts.filter(whole=False).values_list("site", flat=True))
         push_desired_to_parts(deployment, sites, Desired.STOP, timezone.now())
     if requested:
-        fields: dict[str, Any] = {"code": code} if code else {}
-        record_timeline_event(deployment, EventKind.SHUTDOWN, text, actor=actor, **fields)
+        record_timeline_event(deployment, EventKind.SHUTDOWN, reason, actor=actor)
         broadcast_deployment_change(deployment)
     enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
     return requested
 
 
-def request_deployment_failure(deployment: Deployment, reason: Statement | str) -> int:
+def request_deployment_failure(deployment: Deployment, reason: Statement) -> int:
     """Wish that a deployment ends as Failed, unless its end is wanted already. The caller wakes the engine."""
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
-    failure = PlainText(reason) if isinstance(reason, str) else reason
     return running.update(
-        desired=Desired.STOP, **build_reason_columns(failure, "failure"), **build_reason_columns(failure)
+        desired=Desired.STOP, **build_reason_columns(reason), **build_reason_columns(reason, "failure")
     )
 
 
@@ -76,12 +72,12 @@ def stop_overdue_deployments(node: Node, now: datetime) -> int:
         limit_s = ensemble.max_runtime_s
         if row.running_at is None or not limit_s or now < row.running_at + timedelta(seconds=limit_s):
             continue
-        text, is_single = _describe_overdue(limit_s), len(ensemble.allocations) == 1
-        reason = build_overdue_reason(row.pk, text, limit_s, row.parent_series, is_single=is_single)
+        overdue, is_single = MaxRuntimeReached(limit_s), len(ensemble.allocations) == 1
+        line = build_overdue_reason(row.pk, str(overdue), limit_s, row.parent_series, is_single=is_single)
         with transaction.atomic():
-            if request_deployment_stop(row, text, failed=row.only_tasks):
+            if request_deployment_stop(row, overdue, failed=row.only_tasks):
                 requested += 1
-                Deployment.objects.filter(pk=row.pk, failure=text).update(reasons=[reason])
+                Deployment.objects.filter(pk=row.pk, failure_code=overdue.code).update(reasons=[line])
     return requested + _stop_overdue_jobs(node, now)
 
 
@@ -96,8 +92,7 @@ def _stop_overdue_jobs(node: Node, now: datetime) -> int:
         limit_s = row.demand[LASTS]
         if now < max(row.running_at or now, row.deadline_at) + timedelta(seconds=limit_s):
             continue
-        text = f"it has run for longer than the {format_time_span(limit_s)} that its site announced"
-        requested += request_deployment_stop(row, text, failed=True)
+        requested += request_deployment_stop(row, AnnouncedRuntimeExceeded(limit_s), failed=True)
     return requested
 
 
@@ -110,12 +105,8 @@ def list_overdue_attempts(node: Node, now: datetime) -> list[tuple[str, str, str
     for executor, execution_id, limit_ns, started_at in limited:
         limit_s = int(limit_ns) / 1e9
         if started_at is not None and now >= started_at + timedelta(seconds=limit_s):
-            overdue.append((executor, execution_id, _describe_overdue(limit_s)))
+            overdue.append((executor, execution_id, str(MaxRuntimeReached(limit_s))))
     return overdue
-
-
-def _describe_overdue(limit_s: float) -> str:
-    return f"it has run for {format_time_span(limit_s)}, its max_runtime"
 
 
 def _select_running_deployments(node: Node) -> QuerySet[Deployment]:

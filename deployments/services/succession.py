@@ -21,6 +21,7 @@ from deployments.services.timeline import (
     record_timeline_event,
 )
 from deployments.statements.access import HookInherited
+from deployments.statements.requests import ReplacedByDeployment
 from deployments.statements.submission import ReplacesDeployment, SuccessorEnded, SuccessorSubmitted
 
 # The members of a notice's data that name the other side.
@@ -49,7 +50,7 @@ def lock_predecessors(owner: Identity, name: str, only: Collection[str] | None =
     active_ids = {row.pk for row in rows if row.paused or not row.stopping}
     for row in rows:
         if row.awaits or (row.queued_at and not row.asleep_at) or not active_ids.isdisjoint(row.predecessors):
-            request_deployment_stop(row, f"replaced by a new deployment of {owner}", actor=owner.did)
+            request_deployment_stop(row, ReplacedByDeployment(str(owner)), actor=owner.did)
     return rows
 
 

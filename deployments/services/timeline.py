@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -19,6 +18,7 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.node_notices import dump_node_notices, has_node_notice, load_node_notices
 from deployments.statements.attempts import ServiceStarted, ServiceStarting
 from deployments.statements.service_notices import ServiceNotice
+from deployments.statements.status import EverythingStarted, Starting
 from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
@@ -83,9 +83,7 @@ def retract_start_events(instance: Allocation) -> None:
         return
     starting = ServiceStarting(started.service, started.machine, started.is_remote, started.failures)
     lines.filter(pk=start.pk).update(**build_event_columns(starting))
-    for line in lines.filter(kind=EventKind.STATUS, pk__gt=start.pk):
-        if summary := re.fullmatch(r"(\d+ allocations?) started", line.text):
-            lines.filter(pk=line.pk).update(text=f"starting {summary[1]}")
+    lines.filter(code=EverythingStarted.code, pk__gt=start.pk).update(**build_event_columns(Starting()))
 
 
 def build_deployment_path(deployment_id: str) -> str:

@@ -6,20 +6,24 @@ Such a site or node may still run allocations. The deployment ends without waiti
 
 from __future__ import annotations
 
+from typing import Final
+
 from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.rules.statements import Statement
 from deployments.models import LOCK_ORDER, Allocation, Deployment
 from deployments.rules import outcomes
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.status import StopConfirmed
 from node.models import Node
 from node.peers.selectors.names import get_site_name
 
-CONFIRMED = "everything is stopped: all sites and nodes have confirmed it"
+CONFIRMED: Final = StopConfirmed()
 
 
 def list_unconfirmed_instances(deployment: Deployment) -> QuerySet[Allocation]:
@@ -35,7 +39,7 @@ def list_unreached_hosts(deployment: Deployment) -> list[str]:
     return sorted({get_site_name(site) if site else name for site, name in rows})
 
 
-def confirm_instance_ends(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
+def confirm_instance_ends(rows: QuerySet[Allocation], event: Statement = CONFIRMED) -> None:
     """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments.
 
     The caller must have begun a transaction.
@@ -51,13 +55,13 @@ def confirm_instance_ends(rows: QuerySet[Allocation], event: str = CONFIRMED) ->
         finalize_outcome(key, event)
 
 
-def confirm_ends_on_node(node: Node, event: str = CONFIRMED) -> None:
+def confirm_ends_on_node(node: Node, event: Statement = CONFIRMED) -> None:
     """Confirm the ends on a node that is given up, or back: its worker first removes what should not run."""
     with transaction.atomic():
         confirm_instance_ends(Allocation.objects.filter(node=node), event)
 
 
-def finalize_outcome(deployment_id: str, event: str = CONFIRMED) -> None:
+def finalize_outcome(deployment_id: str, event: Statement = CONFIRMED) -> None:
     """Set the final outcome of a deployment once all its ends are known, and write `event` into its timeline."""
     row = Deployment.objects.get(pk=deployment_id)
     if row.outcome != Outcome.UNCONFIRMED or list_unconfirmed_instances(row).exists():

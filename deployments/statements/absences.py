@@ -1,8 +1,51 @@
-"""Why a machine no longer runs its services."""
+"""Machines and sites that do not answer, and what becomes of their work."""
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from capabilities.rules.statements import Statement, statement
+from deployments.rules.failures import Cause
+from deployments.statements.lists import format_names
+from node.pages.rules.formats import format_time_span
+from node.pages.rules.local_time import format_clock_time
+
+
+@statement("waiting_for_machine")
+class WaitingForMachine(Statement):
+    """Work is on a machine that does not answer. If it has not announced that, the work may well run."""
+
+    machine: str
+    since: datetime
+    is_announced: bool
+    shows_date: bool = False
+
+    def describe(self) -> str:
+        state = "offline" if self.is_announced else "unreachable"
+        return f"waiting for {self.machine}, {state} since {format_clock_time(self.since, with_date=self.shows_date)}"
+
+
+@statement("services_written_off")
+class ServicesWrittenOff(Statement):
+    """Instances count as ended, although their machines have not confirmed it."""
+
+    services: tuple[str, ...]
+    machines: tuple[str, ...]
+    reason: Statement
+    cause: Cause
+
+    def describe(self) -> str:
+        return f"{format_names(self.services)}: {self.reason}"
+
+
+@statement("own_machine_lost")
+class OwnMachineLost(Statement):
+    """A machine of this site has been silent for longer than its lease."""
+
+    machine: str
+
+    def describe(self) -> str:
+        return f"its machine {self.machine} is lost"
 
 
 @statement("own_machine_given_up")
@@ -13,3 +56,141 @@ class OwnMachineGivenUp(Statement):
 
     def describe(self) -> str:
         return f"its machine {self.machine} was given up"
+
+
+@statement("site_silent")
+class SiteSilent(Statement):
+    """A site sends no reports. `error` is that of the last message to it."""
+
+    silent_s: float
+    error: str = ""
+
+    def describe(self) -> str:
+        return f"silent for {format_time_span(self.silent_s)}: {self.error or 'no reports'}"
+
+
+@statement("site_counts_as_lost")
+class SiteCountsAsLost(Statement):
+    """Any lease that a site may hold has expired."""
+
+    site: str
+    machines: tuple[str, ...]
+    reason: Statement
+
+    def describe(self) -> str:
+        return f"{self.site}: {self.reason}"
+
+
+@statement("site_lease_over")
+class SiteLeaseOver(Statement):
+    """A lost site must have stopped its leased instances."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} is lost, and its lease is over"
+
+
+@statement("site_silent_too_long")
+class SiteSilentTooLong(Statement):
+    """There is no point in waiting for a lost site."""
+
+    site: str
+    since: datetime
+
+    def describe(self) -> str:
+        return f"{self.site} has been silent since {self.since:%Y-%m-%d %H:%M} UTC"
+
+
+@statement("site_agreement_ended")
+class SiteAgreementEnded(Statement):
+    """This site no longer works with another one."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"this site has ended its agreement with {self.site}"
+
+
+@statement("may_run_twice")
+class MayRunTwice(Statement):
+    """A job continues without waiting for its machine."""
+
+    machine: str
+
+    def describe(self) -> str:
+        return f"it continues from the last copy of its results, and may run twice until {self.machine} is reached"
+
+
+@statement("stop_waits_for_machine")
+class StopWaitsForMachine(Statement):
+    """A machine of this site gets a stop request when it returns."""
+
+    machine: str
+    is_announced: bool
+
+    def describe(self) -> str:
+        state = "offline" if self.is_announced else "lost"
+        return f"{self.machine} is {state}: what may still run there is removed when it is back"
+
+
+@statement("stop_waits_for_site")
+class StopWaitsForSite(Statement):
+    """A site gets a stop request when it answers."""
+
+    site: str
+    error: str
+
+    def describe(self) -> str:
+        return (
+            f"{self.site} could not be reached ({self.error}): it will be told to stop as soon as it answers"
+        )
+
+
+@statement("stop_overdue")
+class StopOverdue(Statement):
+    """A site answers, but has not stopped its part."""
+
+    site: str
+    limit_s: float
+
+    def describe(self) -> str:
+        return (
+            f"{self.site} has not stopped its part within {format_time_span(self.limit_s)}: it is asked again"
+        )
+
+
+@statement("managing_site_silent")
+class ManagingSiteSilent(Statement):
+    """A provider ends work whose lease is over."""
+
+    silent_s: float
+
+    def describe(self) -> str:
+        return f"its managing site was silent for {format_time_span(self.silent_s)}"
+
+
+@statement("reservation_expired")
+class ReservationExpired(Statement):
+    """A provider releases capacity that was never used."""
+
+    def describe(self) -> str:
+        return "its managing site did not start it before the reservation expired"
+
+
+@statement("offline_limit_reached")
+class OfflineLimitReached(Statement):
+    """A provider pauses work whose managing site is away for too long."""
+
+    limit_s: float
+
+    def describe(self) -> str:
+        return f"its site was offline for more than {format_time_span(self.limit_s)}"
+
+
+@statement("offline_budget_used")
+class OfflineBudgetUsed(Statement):
+    """A provider pauses work that its managing site may no longer pay for."""
+
+    def describe(self) -> str:
+        return "it used up its share of the budget while its site was offline"

@@ -9,8 +9,11 @@ from typing import Final
 GENERATED_GROUP_NAMES: Final = frozenset({"here", "node1"})
 
 
+def is_unnamed_group(groups: Collection[str]) -> bool:
+    """Return whether this is a single group with a generated name."""
+    return len(groups) == 1 and GENERATED_GROUP_NAMES.issuperset(groups)
+
+
 def format_group_names(groups: Collection[str]) -> str:
     """Return the names of groups for a sentence, or "the workload" for the one that has a generated name."""
-    if len(groups) == 1 and GENERATED_GROUP_NAMES.issuperset(groups):
-        return "the workload"
-    return ", ".join(groups)
+    return "the workload" if is_unnamed_group(groups) else ", ".join(groups)

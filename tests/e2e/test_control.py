@@ -104,7 +104,7 @@ def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: P
     third = live.json("deploy", "-f", file(tmp_path, 0.7), "--queue-for", "3600")["id"]
     shown = queued(live, third)
     assert (shown["Queue"]["Place"], shown["Queue"]["Of"]) == (2, 2)
-    assert queued(live, second)["Reason"] == "queued: 0.9 cores wanted, 0.2 cores free"
+    assert queued(live, second)["Reason"] == "waiting: 0.9 cores wanted, 0.2 cores free"
     assert "waiting: place 2 of 2" in live.cli("show", third).stdout
     places = {item["id"]: item["queue_place"] for item in live.json("get", "deployments")["items"]}
     assert (places[second], places[third]) == (1, 2)

@@ -96,7 +96,7 @@ def test_oversized_deployment_reports_needed_and_available_amounts(site: Site, t
     assert done.returncode == 1
     answer = json.loads(done.stdout)
     assert answer["status"] == "Failed"
-    assert "not placed" in answer["reason"]
+    assert "no machine fits" in answer["reason"]
     shown = site.json("show", answer["id"])
     assert {"cpu", "ram"} <= {reason["check"] for reason in shown["reasons"]}
     assert all(reason["needed"] and reason["available"] for reason in shown["reasons"])

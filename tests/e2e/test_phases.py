@@ -99,7 +99,7 @@ def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, 
     ]
     for deployment in both:
         shown = operations.wait_for_status(live, deployment, "Failed")
-        assert shown["Reason"].startswith("the deadline passed while Provisioning: waited for here.one (")
+        assert shown["Reason"].startswith("the deadline passed while starting: waited for one (")
     nothing_is_left(live, *both)
 
 

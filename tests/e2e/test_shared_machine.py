@@ -39,7 +39,7 @@ def test_small_jobs_overtake_a_large_waiting_one(small: Site) -> None:
     wait_for_status(small, runs, "Running")
     large = deploy(small, sized(1), Queue=True)
     wait_for(
-        lambda: get_deployment_info(small, large)["Reason"].startswith("queued: "),
+        lambda: get_deployment_info(small, large)["Reason"].startswith("waiting: "),
         what="its place in the queue",
     )
     long = small.json("plan", "-f", "-", stdin=str(sized(0.2)).replace("'", '"'), check=False)

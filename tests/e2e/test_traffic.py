@@ -68,7 +68,7 @@ def test_port_taken_on_the_host_is_refused_with_its_number(live: Site) -> None:
         tree = operations.make_ensemble("sleep 600", ports=[{"public": port, "private": 80}])
         shown = operations.wait_for_status(live, operations.deploy(live, tree), "Failed")
         assert shown["Allocations"] == []
-        assert "not placed" in shown["Reason"] and str(port) in shown["Reason"]
+        assert "no machine fits" in shown["Reason"] and str(port) in shown["Reason"]
         assert any(str(port) in reason["message"] for reason in shown["Reasons"])
     again = operations.deploy(live, tree)
     operations.wait_for_status(live, again, "Running")

@@ -105,4 +105,4 @@ def test_a_job_whose_lease_is_over_ends_while_the_broker_is_silent(
     with pause_process(providing, "redis"), pause_process(asking, "web"), pause_process(asking, "worker"):
         wait_for(lambda: of_job("status") == ["Failed"], timeout_s=60, every_s=0.5, what="the job's end")
         assert containers(docker_client, job) == []
-    assert of_job("reason")[0].startswith("its orchestrator was silent")
+    assert of_job("reason")[0].startswith("its managing site was silent")

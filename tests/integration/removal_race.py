@@ -10,6 +10,7 @@ import django
 from django.db import transaction
 from django.utils import timezone
 
+from deployments.statements.requests import StopRequested
 from tests.integration.fight import run_in_threads
 from tests.integration.release_race import somebody_waits
 from tests.support.services import wait_for
@@ -35,7 +36,7 @@ def main():
     deployment = start_on_node(worker, host)
     mark_lost(worker)
     # From its second allocation on, a removal always finds the deployment stopping.
-    request_deployment_stop(deployment, "stopped by the test")
+    request_deployment_stop(deployment, StopRequested("alice"))
     locked = threading.Event()
 
     def run_engine_step():

@@ -21,6 +21,7 @@ from deployments.lifecycle.allocation.services.recovery import request_attempt_r
 from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.statements.requests import AskedForBy
 from node.models import Node, Reservation
 from tests.support import runner as run
 from tests.support.deployments import factories
@@ -97,7 +98,7 @@ def test_unreadable_deployment_does_not_block_others(node: Node) -> None:
     run.resume_work(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}
     broken.refresh_from_db()
-    assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its ensemble cannot be read")
+    assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its file cannot be read")
 
 
 def test_running_allocation_with_an_unreadable_version_continues_and_can_be_stopped(node: Node) -> None:
@@ -179,7 +180,7 @@ def test_restart_waits_for_a_port_that_is_in_use(node: Node, monkeypatch: pytest
     def refuse_port(*_: object) -> None:
         raise ExecutorError(Cause.START_FAILED, "a port is already in use", transient=True)
 
-    request_attempt_restart(row, "asked for")
+    request_attempt_restart(row, AskedForBy("alice"))
     run.stop_allocation(row.pk)
     with monkeypatch.context() as patched:
         patched.setattr(executor, "start", refuse_port)

@@ -12,6 +12,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.workers.stopping import Interrupted
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.docker.hooks import hook_runner
@@ -51,7 +52,7 @@ def left(engine: DockerClient, deployment: Deployment) -> list[object]:
 
 
 def stopped(site: SteppedSite, deployment: Deployment) -> Allocation:
-    request_deployment_stop(deployment, "asked for")
+    request_deployment_stop(deployment, StopRequested("alice"))
     return reaches(site, deployment, states.COMPLETED)
 
 

@@ -28,6 +28,7 @@ from deployments.models import Allocation, Deployment
 from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.actors.registry import Call
 from node.machine.services import kept_containers
 from node.machine.services.ledger import ledger
@@ -168,7 +169,7 @@ def has_started(site: SteppedSite, deployment: Deployment, number: int, *, times
 
 
 def shut_down(site: SteppedSite, deployment: Deployment) -> None:
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     site.until(Deployment.objects.filter(pk=deployment.pk, status__in=states.TERMINAL).exists, "its end")
 
 

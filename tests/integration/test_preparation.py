@@ -28,6 +28,7 @@ from deployments.lifecycle.allocation.services.recovery import preview_next_atte
 from deployments.models import Allocation, Deployment, Secret
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import AskedForBy, StopRequested
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.services import store_secret
 from dmsweb.client.files.scan import scan_into_bundle
@@ -228,7 +229,7 @@ def test_prepared_build_that_never_starts_leaves_only_its_log(
     allocation = unbegun(site, app("true", image="app", build={"context": folder}))
     prepare(allocation)
     assert left_for_builds()
-    request_deployment_stop(allocation.deployment, "enough")
+    request_deployment_stop(allocation.deployment, StopRequested("alice"))
     site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
     run.reconcile_executions(site.node)
     assert not left_for_builds()
@@ -300,7 +301,7 @@ def test_a_stop_ends_a_build(site: SteppedSite, uploaded: Callable[[str, str], s
             wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
         finally:
             request_instances_stop(
-                Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, "asked for"
+                Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, AskedForBy("alice")
             )
             runner.sync()
         assert not working.result()
@@ -333,6 +334,6 @@ def test_preparation_does_not_disturb_an_instance_on_the_same_volume(
     new.save(update_fields=["spec"])
     assert prepared(new)
     assert seen() == before
-    request_deployment_stop(old.deployment, "replaced")
+    request_deployment_stop(old.deployment, StopRequested("alice"))
     start(site, new)
     assert sh(site, new, "cat /data/page") == "new"

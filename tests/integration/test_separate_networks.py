@@ -12,6 +12,7 @@ from deployments.models import Deployment
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
+from deployments.statements.requests import StopRequested
 from tests.integration.docker_rig import Rig
 from tests.support import runner as run
 from tests.support import versions
@@ -106,7 +107,7 @@ def test_replicas_have_a_load_balancer_in_each_network_and_are_cleaned_up(shop: 
         shop.settled()
     assert set(outside) == set(behind) == {"v1", "v2"}, (outside, behind)
 
-    request_deployment_stop(shop.deployment, "enough")
+    request_deployment_stop(shop.deployment, StopRequested("alice"))
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
     run.reconcile_executions(shop.site.node)
     assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])

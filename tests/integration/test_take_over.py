@@ -20,6 +20,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
+from deployments.statements.requests import AskedForBy, StopRequested
 from tests.support import runner as run
 from tests.support import versions
 from tests.support.executors.stepped_site import site
@@ -150,7 +151,7 @@ def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(
     run.reconcile_executions(shop.site.node)
     assert read_version(place) == read_version(shop.inner("proxy")) == "v2"
 
-    request_deployment_stop(shop.deployment, "enough")
+    request_deployment_stop(shop.deployment, StopRequested("alice"))
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
     assert shop.fronts() == []
 
@@ -244,7 +245,7 @@ def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(
 
     shop.container(new).kill()
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
-    instances.request_next_attempt(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    instances.request_next_attempt(shop.deployment, shop.row("web"), AskedForBy("alice"), timezone.now())
     deployment_advance(shop.deployment.pk)
     shop.settled()
     shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
@@ -262,7 +263,7 @@ def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(sh
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
     assert f"{address}\n" in front.exec_run(routes).output.decode()
     assert read_version(shop.inner("proxy")) == "v1"
-    instances.request_next_attempt(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    instances.request_next_attempt(shop.deployment, shop.row("web"), AskedForBy("alice"), timezone.now())
     deployment_advance(shop.deployment.pk)
     shop.settled()
     assert shop.row("web").priv_addr == address

@@ -17,6 +17,7 @@ from deployments.models import Deployment, DeploymentEvent
 from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.volume.unnamed import derive_unnamed_volume_name, list_cascading_volumes
 from node.models import Volume
 from tests.support import runner as run
@@ -81,7 +82,7 @@ class Shop:
         return Deployment.objects.get(pk=deployment.pk)
 
     def stop(self, deployment: Deployment) -> None:
-        request_deployment_stop(deployment, "enough")
+        request_deployment_stop(deployment, StopRequested("alice"))
         self.reaches(deployment, *states.TERMINAL)
 
     def start(self, deployment: Deployment) -> None:

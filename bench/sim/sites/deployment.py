@@ -18,6 +18,7 @@ from deployments.engine.rules.standby import count_missing_standbys
 from deployments.engine.subjects import Instance, Predecessor
 from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
 from deployments.rules.states import Desired, Status
+from deployments.statements.failures import build_end_cause
 
 WAKE_S = 0.05
 
@@ -74,7 +75,7 @@ class Deployment:
     def write_off(self, instances: Iterable[Instance], cause: Cause) -> None:
         """Count those that are live as ended."""
         if live := tuple(instance for instance in instances if instance.live):
-            self.do(WriteOff(cause, live, cause))
+            self.do(WriteOff(build_end_cause(cause), live, cause))
 
     def stop(self) -> None:
         """Wish the end of the deployment."""
@@ -83,7 +84,7 @@ class Deployment:
 
     def reopen(self, **values: Any) -> None:
         """Wish that an ended deployment runs."""
-        self.store(desired=Desired.RUN, failure="", reason="", reasons=(), ended=False, running_at=None)
+        self.store(desired=Desired.RUN, failure=None, reason=None, reasons=(), ended=False, running_at=None)
         self.store(**values)
 
     def wake(self) -> None:

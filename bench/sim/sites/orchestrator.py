@@ -38,6 +38,7 @@ from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import COMPLETED
+from deployments.statements.requests import AskedForBy, ReplacedByDeployment
 
 DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
 
@@ -69,14 +70,14 @@ class Orchestrated(Deployment):
 
     def stop_allocation(self, instance: Instance) -> None:
         """Wish what `./dms stop` of an allocation does."""
-        self.do(Stop("somebody asks for it", (instance,)))
+        self.do(Stop(AskedForBy("somebody"), (instance,)))
         self.advance(RoundPending())
 
     def start_allocation(self, instance: Instance) -> None:
         """Wish the next attempt of an allocation, which runs or has ended."""
         self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
         if instance.live and instance.site:
-            self.do(SwitchOver("somebody asks for it", (instance,)))  # this tells its site
+            self.do(SwitchOver(AskedForBy("somebody"), (instance,)))  # this tells its site
         self.advance(RoundPending())
 
     def change_to(self, version: Mapping[str, DesiredAllocation], *, canary: int = 0) -> None:
@@ -133,7 +134,7 @@ class Orchestrated(Deployment):
         if home and origin and home.id != origin.id and self.volume.node in starting:
             return  # as `deployments.operations.move.services.plan_move`, which refuses this
         if origins:
-            self.do(StartMove("somebody asks for it", origins))
+            self.do(StartMove(AskedForBy("somebody"), origins))
             assert self.rows.update is not None
             self.store(update=replace(self.rows.update, move=MoveFacts(origins=origins), changed_at=now))
             self._closes_at, self.target = None, target
@@ -150,7 +151,7 @@ class Orchestrated(Deployment):
         """Go back to the version before the update."""
         self._closes_at = None
         self.volume.go_back()
-        self.do(RollBack("somebody asks for it", UpdateState.CANCELLING))
+        self.do(RollBack(AskedForBy("somebody"), UpdateState.CANCELLING))
         self.advance(RoundPending())
 
     def start(self, chosen: Sequence[Instance] = (), *, changed: bool = False) -> None:
@@ -195,7 +196,7 @@ class Orchestrated(Deployment):
             if isinstance(action, StopPredecessors):
                 for old in (predecessor for predecessor in self.predecessors if not predecessor.rows.ended):
                     old.stop()
-                    old.do(Retire("it is replaced", old.rows.instances))
+                    old.do(Retire(ReplacedByDeployment("somebody"), old.rows.instances))
             elif isinstance(action, RollBack | StartMove):
                 self._closes_at = self.target = None  # the bids are for another version or place
             elif isinstance(action, RequestBids):

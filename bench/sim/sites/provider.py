@@ -29,6 +29,7 @@ from deployments.remote.rules.report_interpretation import JobReport
 from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
 from deployments.rules.versions import DesiredAllocation
+from deployments.statements.requests import AskedForBy
 
 ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: RunBeside, Desired.STOP: Stop, Desired.RETIRE: Retire}
 # Refusals.
@@ -167,14 +168,14 @@ class Job(Deployment):
             if wish and not self.terms.whole:
                 self.change(instance.key, leased=wish.leased, spare=instance.spare and wish.spare)
         for desired in (desired for desired in reversed(DESIRED_ORDER) if desired in changes):
-            self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
+            self.do(ACTIONS[desired](AskedForBy("its site"), tuple(changes[desired])))
         serving = (
             instance
             for instance in self.rows.instances
             if instance.key in wishes and wishes[instance.key].current
         )
         if taking := tuple(instance for instance in serving if instance.phase in BESIDE):
-            self.do(SwitchOver("its orchestrator asks for it", taking))
+            self.do(SwitchOver(AskedForBy("its site"), taking))
         for instance in again:
             self._again(instance)
         return bool(again or changes.keys() & WANTED)
@@ -187,7 +188,7 @@ class Job(Deployment):
         let_go = self.terms.whole and self.rows.ended
         if not let_go:
             self._go_on()
-            self.do(SwitchOver("its orchestrator asks for it", (instance,)))
+            self.do(SwitchOver(AskedForBy("its site"), (instance,)))
         if let_go or not keeps_bids(self.world, self.rows.id, [instance]):
             failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED, "interruption": None}
             self.change(instance.key, desired=Desired.RUN, attempt=instance.attempt + 1, **failed)
@@ -231,7 +232,7 @@ class Job(Deployment):
         status = Status.SHUTTING_DOWN if rows.desired is Desired.STOP and not rows.ended else rows.status
         self._sequence += 1
         generation = None if self.terms.whole else self.generation
-        job = JobReport(status, rows.reason, self._lapsed)
+        job = JobReport(status, str(rows.reason or ""), self._lapsed)
         return Report(self.epoch, self._sequence, generation, job, self._listed())
 
     def _send(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TypeVar
 
+from capabilities.rules.statements import Statement
 from deployments.engine.plan import Action, Discard, Retire
 from deployments.engine.subjects import Instance
 from deployments.rules.states import Desired
@@ -23,15 +24,13 @@ def group_instances(
 
 
 def group_by_reason(
-    instances: Iterable[Instance], find_reason: Callable[[Instance], str]
-) -> dict[str, tuple[Instance, ...]]:
-    """Group instances by their reason for an action. Instances with an empty reason are left out."""
-    groups = group_instances(instances, find_reason)
-    groups.pop("", None)
-    return groups
+    instances: Iterable[Instance], find_reason: Callable[[Instance], Statement | None]
+) -> dict[Statement, tuple[Instance, ...]]:
+    """Group instances by their reason for an action. Instances without a reason are left out."""
+    return {reason: group for reason, group in group_instances(instances, find_reason).items() if reason}
 
 
-def retire_or_discard(reason: str, instances: Iterable[Instance]) -> Iterator[Action]:
+def retire_or_discard(reason: Statement, instances: Iterable[Instance]) -> Iterator[Action]:
     """End instances permanently: discard those that have only reserved capacity, and retire the others."""
     unretired = (instance for instance in instances if not instance.retired)
     for held, group in group_instances(unretired, lambda instance: instance.desired is Desired.HOLD).items():

@@ -10,16 +10,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from datetime import datetime
-from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, StopPredecessors
 from deployments.engine.rules.batches import retire_or_discard
 from deployments.engine.subjects import Instance
 from deployments.rules.states import WANTED, PartState
-
-EARLIER: Final = "runs an earlier release"
+from deployments.statements.replacement import (
+    EarlierRelease,
+    EarlierReleaseDroppedPart,
+    EarlierReleaseLendsNothing,
+    EarlierReleasePreparesNothing,
+    EarlierReleaseStopsFirst,
+)
 
 
 def retire_changed_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -36,8 +41,7 @@ def retire_changed_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         on_site = (
             instance for instance in facts.instances if instance.site == site and instance.desired in WANTED
         )
-        site_name = facts.parts[site].name
-        yield from retire_or_discard(f"the update is stop-first: {site_name} {EARLIER}", on_site)
+        yield from retire_or_discard(EarlierReleaseStopsFirst(facts.parts[site].name), on_site)
 
 
 def list_refused_instances(facts: DeploymentFacts) -> tuple[Instance, ...]:
@@ -49,27 +53,25 @@ def list_refused_instances(facts: DeploymentFacts) -> tuple[Instance, ...]:
     )
 
 
-def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
-    """Return why a new instance cannot run beside the one that it replaces, or ""."""
-    return f"{facts.parts[new.site].name} {EARLIER}" if facts.is_on_legacy_site(new) else ""
+def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> Statement | None:
+    """Return why a new instance cannot run beside the one that it replaces, or None."""
+    return EarlierRelease(facts.parts[new.site].name) if facts.is_on_legacy_site(new) else None
 
 
-def find_resume_obstacle(facts: DeploymentFacts, ended: Instance) -> str:
-    """Return why an ended instance cannot start again on its legacy site, or ""."""
+def find_resume_obstacle(facts: DeploymentFacts, ended: Instance) -> Statement | None:
+    """Return why an ended instance cannot start again on its legacy site, or None."""
     if not facts.is_on_legacy_site(ended):
-        return ""
+        return None
     if any(instance.site == ended.site and instance.active for instance in facts.live):
-        return ""  # the site keeps the part while one of its instances runs
-    return f"{facts.parts[ended.site].name} {EARLIER}, which has let its part go"
+        return None  # the site keeps the part while one of its instances runs
+    return EarlierReleaseDroppedPart(facts.parts[ended.site].name)
 
 
-def describe_unprepared_sites(facts: DeploymentFacts) -> str:
-    """Return why a deployment stops its predecessors without being prepared, or ""."""
+def explain_unprepared_sites(facts: DeploymentFacts) -> Statement | None:
+    """Return why a deployment stops its predecessors without being prepared, or None."""
     legacy_instances = filter(facts.is_on_legacy_site, facts.active)
-    site_names = ", ".join(sorted({facts.parts[instance.site].name for instance in legacy_instances}))
-    if not site_names:
-        return ""
-    return f"the replacement is stop-first: {site_names} {EARLIER}, which prepares nothing"
+    site_names = sorted({facts.parts[instance.site].name for instance in legacy_instances})
+    return EarlierReleasePreparesNothing(tuple(site_names)) if site_names else None
 
 
 def cannot_borrow_capacity(facts: DeploymentFacts) -> bool:
@@ -82,9 +84,7 @@ def stop_blocking_predecessors(facts: DeploymentFacts, unplaced: RoundFailed) ->
     if unplaced.may_wait and any(
         predecessor.whole and not predecessor.stopping for predecessor in facts.predecessors
     ):
-        yield StopPredecessors(
-            "the replacement is stop-first: a site of an earlier release has capacity only afterwards"
-        )
+        yield StopPredecessors(EarlierReleaseLendsNothing())
 
 
 def list_fully_leased_sites(facts: DeploymentFacts, leased: Iterable[Instance]) -> set[str]:

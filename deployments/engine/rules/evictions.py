@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, AllowQueueing, Evict, Retire
 from deployments.engine.rules import wording
@@ -17,8 +18,9 @@ from deployments.engine.rules.batches import group_by_reason, group_instances
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.events import News
-from deployments.rules.failures import Cause, describe_cause
+from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Interruption, Resume
+from deployments.statements.pauses import ContractOver, MachineNotOffered
 
 
 def pause_evicted(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -41,7 +43,7 @@ def _keeps_place(instance: Instance) -> bool:
     return instance.bound_to_machine or paused_by_provider
 
 
-def _find_eviction_reason(facts: DeploymentFacts, instance: Instance) -> str:
+def _find_eviction_reason(facts: DeploymentFacts, instance: Instance) -> Statement | None:
     if instance.phase is Phase.ENDED:
         # Other work may take the capacity between a provider's bid and the start.
         resume_refused = instance.evicted and instance.cause == Cause.REFUSED
@@ -49,14 +51,14 @@ def _find_eviction_reason(facts: DeploymentFacts, instance: Instance) -> str:
             instance.cause == Cause.EVICTED and instance.status is AllocationStatus.TERMINATED
         )
         if resume_refused or paused_by_provider:
-            return instance.detail or wording.describe_reclaim(instance.machine)
+            return instance.end_reason or wording.explain_reclaim(instance.machine)
         # Before its first run, it has no files that would keep it from another machine.
         has_run = instance.attempt > 1 or not facts.launching
         if instance.cause == Cause.GPU_FAILED and instance.bound_to_machine and has_run:
-            return describe_cause(instance.cause, instance.detail)
+            return instance.end_cause
     if instance.can_pause and instance.machine.reclaimed and not facts.launching:
-        return wording.describe_reclaim(instance.machine)
-    return ""
+        return wording.explain_reclaim(instance.machine)
+    return None
 
 
 def choose_news(paused: Instance) -> News | None:
@@ -76,8 +78,8 @@ def retire_stranded(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         yield Retire(reason, instances)
 
 
-def find_stranding_reason(instance: Instance) -> str:
-    """Return why a paused instance can never resume on its machine, or ""."""
+def find_stranding_reason(instance: Instance) -> Statement | None:
+    """Return why a paused instance can never resume on its machine, or None."""
     if instance.machine.offboarded:
-        return f"{instance.machine.name} is offboarded"
-    return "its contract has ended" if instance.uncovered else ""
+        return MachineNotOffered(instance.machine.name)
+    return ContractOver() if instance.uncovered else None

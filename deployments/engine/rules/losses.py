@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules import earlier_releases
@@ -20,8 +21,8 @@ from deployments.engine.subjects import Instance, PartFacts
 from deployments.remote.rules.leases import compute_lost_timeout
 from deployments.rules.failures import Cause
 from deployments.rules.states import PartState
+from deployments.statements.absences import OwnMachineLost, SiteLeaseOver, SiteSilent, SiteSilentTooLong
 from deployments.storage.recovery.rules import is_node_lease_expired
-from node.pages.rules.formats import format_time_span
 
 
 def mark_silent_sites_lost(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -44,8 +45,8 @@ def mark_silent_sites_lost(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
         # This site could not receive reports while it was stalled itself.
         listening_since = max(part.heard_at, facts.awake_at or part.heard_at)
         if part.lost_at is None and now - listening_since > timeout:
-            silence = format_time_span((now - part.heard_at).total_seconds())
-            yield MarkLost(f"silent for {silence}: {part.trouble or 'no reports'}", site, part.name)
+            silence = SiteSilent((now - part.heard_at).total_seconds(), part.trouble)
+            yield MarkLost(silence, site, part.name)
 
 
 def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -57,14 +58,14 @@ def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
                 for instance in instances
                 if is_node_lease_expired(machine.lost_at, now) and _is_fenced(facts, instance)
             )
-            reason = f"its node {machine.name} is lost"
+            reason: Statement = OwnMachineLost(machine.name)
         elif (part := facts.parts[machine.site]).lost_at is None:
             continue
-        elif reason := _find_give_up_reason(part, now):
-            lost_instances = instances
+        elif give_up_reason := _find_give_up_reason(part, now):
+            lost_instances, reason = instances, give_up_reason
         else:
             lost_instances = tuple(instance for instance in instances if instance.leased)
-            reason = f"{part.name} is lost, and its lease is over"
+            reason = SiteLeaseOver(part.name)
         if lost_instances:
             yield WriteOff(reason, lost_instances, Cause.NODE_LOST)
 
@@ -76,8 +77,8 @@ def _is_fenced(facts: DeploymentFacts, instance: Instance) -> bool:
     return not instance.begun or instance.fenced
 
 
-def _find_give_up_reason(part: PartFacts, now: datetime) -> str:
-    """Return why the engine stops waiting for a lost site, or "".
+def _find_give_up_reason(part: PartFacts, now: datetime) -> Statement | None:
+    """Return why the engine stops waiting for a lost site, or None.
 
     A release before 0.5 fails its job at the offline limit. A later release only pauses the job and does not count
     its own downtime, so its work may resume after a silence of any length.
@@ -85,5 +86,5 @@ def _find_give_up_reason(part: PartFacts, now: datetime) -> str:
     if part.lost_at is not None and part.offline_limit_s is None:
         silent_s = (now - part.lost_at).total_seconds() - part.downtime_s
         if silent_s > NUMBERS.job_orphaned_earlier_s:
-            return f"{part.name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
+            return SiteSilentTooLong(part.name, part.heard_at)
     return part.abandoned

@@ -11,6 +11,7 @@ from deployments.engine.plan import Action, LiftLease, ReleasePart
 from deployments.engine.rules import earlier_releases
 from deployments.engine.subjects import PartFacts
 from deployments.rules.states import Desired, PartState
+from deployments.statements.steps import NeedsNoLease, PartUnused
 
 
 def lift_leases(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -27,7 +28,7 @@ def lift_leases(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         instance for instance in leased if instance.site not in fully_leased_sites and not instance.redeploy
     )
     if started := tuple(instance for instance in staying if facts.is_confirmed(instance)):
-        yield LiftLease("they have started, and do not move if their site is lost", started)
+        yield LiftLease(NeedsNoLease(), started)
 
 
 def release_unused_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -35,7 +36,7 @@ def release_unused_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
     used_sites = {instance.site for instance in (*facts.active, *facts.awaiting_resume)}
     for site, part in facts.parts.items():
         if site not in used_sites and part.state not in (PartState.REVERTING, PartState.ENDED):
-            yield ReleasePart("nothing is wanted of it", site, part.name)
+            yield ReleasePart(PartUnused(), site, part.name)
 
 
 def is_part_end_awaited(part: PartFacts, now: datetime) -> bool:

@@ -6,15 +6,26 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed, RoundOpen, RoundWon
 from deployments.engine.plan import Action, Commit, Enqueue, Explain, RequestBids
 from deployments.engine.rules import earlier_releases, replica_groups, wording
 from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import MachineFacts
-from deployments.rules.reasons import ReasonLine, describe_reason, format_queue_reason
+from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Desired, Status
-from node.pages.rules.formats import format_count
+from deployments.statements.pauses import PausedUntilBid
+from deployments.statements.placement import (
+    FailedCheck,
+    MachinesChosen,
+    NoMachineNow,
+    ReservationRefused,
+    WaitingForBids,
+    build_failed_check,
+)
+from deployments.statements.queue import build_queue_reason
+from deployments.statements.steps import NeedsMachine, RoundUndecided
 
 
 def place_missing_allocations(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -25,9 +36,9 @@ def place_missing_allocations(facts: DeploymentFacts, now: datetime) -> Iterator
     required_machines = map_required_machines(facts, facts.list_ensemble_nodes(names))
     match facts.bidding:
         case None if _can_start_round(facts, now):
-            yield RequestBids("they have no place", names, required_machines)
+            yield RequestBids(NeedsMachine(), names, required_machines)
         case RoundOpen():
-            yield RequestBids("the round is not decided", names, required_machines)
+            yield RequestBids(RoundUndecided(), names, required_machines)
         case RoundWon(machines):
             winners = {
                 node: machine
@@ -37,31 +48,27 @@ def place_missing_allocations(facts: DeploymentFacts, now: datetime) -> Iterator
             if names := tuple(name for name in names if facts.version[name].node in winners):
                 # A commit either resumes instances or creates them. The others follow in the next round.
                 names = tuple(name for name in names if name in facts.returning) or names
-                yield Commit(
-                    _describe_winning_bids(winners, facts.list_ensemble_nodes(names)), names, winners
-                )
+                yield Commit(_name_winners(winners, facts.list_ensemble_nodes(names)), names, winners)
         case CommitRefused(detail, lines):
-            retry_note = ", asking for bids again" if facts.launching else ""
-            yield Explain(f"commit refused{retry_note}: {detail}"[:1000], lines)
+            yield Explain(ReservationRefused(detail[:1000], will_retry=facts.launching), lines)
         case RoundFailed() if facts.launching:
             yield from _wait_for_capacity(facts, facts.bidding, now)
         case RoundFailed(nodes, lines):
-            yield Explain(_describe_unplaced(facts, nodes, lines), lines)
+            yield Explain(_explain_unplaced(facts, nodes, lines), lines)
 
 
-def _describe_unplaced(facts: DeploymentFacts, nodes: Sequence[str], lines: Sequence[ReasonLine]) -> str:
+def _explain_unplaced(facts: DeploymentFacts, nodes: Sequence[str], lines: Sequence[ReasonLine]) -> Statement:
     if jobs := [instance for instance in facts.awaiting_resume if instance.node in nodes]:
-        return wording.describe_paused_job(jobs[0])
+        return wording.explain_paused_job(jobs[0])
     if paused := [name for name, instance in facts.returning.items() if instance.node in nodes]:
-        reason = lines[0]["message"] if lines else "it does not bid"
-        return f"{', '.join(paused)} is paused, and waits for its machine: {reason}"
+        check = FailedCheck(lines[0]["check"], lines[0]["message"]) if lines else None
+        return PausedUntilBid(tuple(paused), check)
     # Evicted work most likely gets its old machine again, so that machine's reason comes first.
     evicting_machines = {
         instance.machine.name for instance in facts.current.values() if instance.interruption
     }
     lines = sorted(lines, key=lambda line: line["peer"] not in evicting_machines)
-    reason = describe_reason(lines[0]) if lines else "no node bid"
-    return f"{', '.join(nodes)} cannot be placed now: {reason}"
+    return NoMachineNow(tuple(nodes), build_failed_check(lines[0]) if lines else None)
 
 
 def _list_placeable(facts: DeploymentFacts, now: datetime) -> tuple[str, ...]:
@@ -187,10 +194,8 @@ def has_backoff_elapsed(facts: DeploymentFacts, since: datetime, now: datetime) 
     return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, backoff_s))
 
 
-def _describe_winning_bids(machines: dict[str, MachineFacts], nodes: tuple[str, ...]) -> str:
-    names = sorted({machines[node].name for node in nodes})
-    bid_word = "bids" if len(names) == 1 else "bid"
-    return f"{', '.join(names)} {bid_word} for {format_count(len(nodes), 'node')}"
+def _name_winners(machines: dict[str, MachineFacts], nodes: tuple[str, ...]) -> Statement:
+    return MachinesChosen(tuple(sorted({machines[node].name for node in nodes})), len(nodes))
 
 
 def _wait_for_capacity(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> Iterator[Action]:
@@ -199,7 +204,7 @@ def _wait_for_capacity(facts: DeploymentFacts, unplaced: RoundFailed, now: datet
         yield from earlier_releases.stop_blocking_predecessors(facts, unplaced)
         yield enqueue
     elif awaits_late_bids(facts, unplaced, now):
-        yield Explain(f"waiting for the bid of {', '.join(unplaced.late)}", unplaced.lines)
+        yield Explain(WaitingForBids(unplaced.late), unplaced.lines)
 
 
 def awaits_late_bids(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> bool:
@@ -211,7 +216,7 @@ def find_enqueue_action(facts: DeploymentFacts, unplaced: RoundFailed, now: date
     """Return the action that queues an unplaced launch, or None if it may not wait."""
     if has_queue_timed_out(facts, now):
         return None
-    reason = format_queue_reason(unplaced.lines)
+    reason = build_queue_reason(unplaced.lines)
     if unplaced.outage:
         return Enqueue(reason, unplaced.lines, NUMBERS.executor_outage_s)
     if unplaced.may_wait and (facts.queue_wanted or facts.queued):

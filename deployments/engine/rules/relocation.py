@@ -10,15 +10,17 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import PlainText
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Abandon, Action, CopyVolumes, FinishVolumeCopy, StartMove
 from deployments.engine.rules import earlier_releases, wording
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
-from deployments.remote.rules.offline import describe_abandonment
 from deployments.rules.failures import Cause
 from deployments.rules.states import Interruption, TransferState
 from deployments.spec.ensemble.model import AllocationType
+from deployments.statements.absences import MayRunTwice
+from deployments.statements.steps import ReadyToCopyVolumes, VolumesUnused
 
 
 def start_move_on_notice(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -30,7 +32,8 @@ def start_move_on_notice(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         return
     leaving = [instance for instance in leave_reason if _should_move(facts, instance)]
     if leaving:
-        reason = leaving[0].notice or wording.describe_reclaim(leaving[0].machine)
+        first = leaving[0]
+        reason = PlainText(first.notice) if first.notice else wording.explain_reclaim(first.machine)
         yield StartMove(reason, {instance.node: instance.machine for instance in leaving})
 
 
@@ -65,7 +68,7 @@ def abandon_offline_jobs(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         is_awaited = job.checkpoint_due or job in facts.dispatched
         is_hopeless = job.checkpoint_problem or facts.find_absence(job)
         if job.retired and job.resume and job.cause != Cause.ABANDONED and is_awaited and is_hopeless:
-            yield Abandon(describe_abandonment(job.machine.name), (job,))
+            yield Abandon(MayRunTwice(job.machine.name), (job,))
 
 
 def advance_volume_copy(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -74,6 +77,6 @@ def advance_volume_copy(facts: DeploymentFacts, now: datetime) -> Iterator[Actio
         return
     has_writers = any(facts.is_misplaced(instance) for instance in facts.dispatched)
     if move.copying is None:
-        yield CopyVolumes("their new instances are prepared")
+        yield CopyVolumes(ReadyToCopyVolumes())
     elif move.copying in (TransferState.COPYING, TransferState.CAUGHT_UP) and not has_writers:
-        yield FinishVolumeCopy("nothing writes to them any more")
+        yield FinishVolumeCopy(VolumesUnused())

@@ -14,6 +14,7 @@ from deployments.engine.subjects import Instance
 from deployments.lifecycle.allocation.rules.recovery import can_group_restart, is_group_backing_off
 from deployments.rules.failures import MACHINE_CAUSES, Cause
 from deployments.rules.states import AllocationStatus, Interruption
+from deployments.statements.replacement import ReplicaFailed, ReplicasRestartAfterFailure, ReplicasRestartWith
 
 
 def restart_or_stop_failed_groups(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -37,14 +38,14 @@ def restart_or_stop_failed_groups(facts: DeploymentFacts, now: datetime) -> Iter
             spec, first_failure.cause, failure_times, now
         ):
             yield Retire(
-                f"{wording.describe_failure(first_failure)}; its group starts again",
+                ReplicasRestartAfterFailure(wording.explain_failure(first_failure)),
                 tuple(replicas),
                 discards_results=first_failure.cause not in MACHINE_CAUSES,
             )
         elif running := tuple(
             instance for instance in replicas if instance.active and instance.key not in trial_keys
         ):
-            yield Stop(f"{first_failure}, a replica of its group, has failed", running)
+            yield Stop(ReplicaFailed(first_failure.name), running)
 
 
 def retire_incomplete_groups(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -60,7 +61,7 @@ def retire_incomplete_groups(facts: DeploymentFacts, now: datetime) -> Iterator[
         if to_retire:
             evicted = any(_is_evicted(instance) for instance in absent_instances)
             interruption = Interruption.GROUP_EVICTED if evicted else None
-            yield Retire(f"its group starts again with {absent[0]}", tuple(to_retire), interruption)
+            yield Retire(ReplicasRestartWith(absent[0]), tuple(to_retire), interruption)
 
 
 def list_unstartable_replicas(facts: DeploymentFacts, runnable: Mapping[str, Instance]) -> set[str]:

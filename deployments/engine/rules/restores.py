@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
+from capabilities.rules.statements import PlainText
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import AbandonRestores, Action, AdoptVolumes, RestoreVolumes
 from deployments.engine.rules.batches import retire_or_discard
 from deployments.engine.rules.phases import WAITING
 from deployments.engine.subjects import Instance
 from deployments.rules.states import Desired
+from deployments.statements.steps import RestoresComplete, RestoresUnneeded, RestoringVolumes
 from deployments.storage.recovery.rules import RecoveryStage, RecoveryTarget
 
 
@@ -56,7 +58,7 @@ def abandon_restores(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """
     for node, recovery in facts.recoveries.items():
         if recovery.stage in (RecoveryStage.FAILED, RecoveryStage.NEEDLESS):
-            reason = recovery.fault or f"{recovery.origin} is back, and has the newest data"
+            reason = PlainText(recovery.fault) if recovery.fault else RestoresUnneeded(recovery.origin)
             yield AbandonRestores(reason, recovery)
             yield from retire_or_discard(reason, _list_waiting_instances(facts, node))
 
@@ -69,10 +71,6 @@ def advance_restores(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         if node in facts.unprepared_nodes or not waiting or any(map(facts.is_unreachable, waiting)):
             continue
         if recovery.stage is RecoveryStage.WANTED:
-            yield RestoreVolumes(
-                f"restoring the volumes of {node} on {target.name} from their backups", recovery
-            )
+            yield RestoreVolumes(RestoringVolumes(node, target.name), recovery)
         elif recovery.stage is RecoveryStage.RESTORED:
-            yield AdoptVolumes(
-                f"they are whole on {target.name}, and {recovery.origin} is still lost", recovery
-            )
+            yield AdoptVolumes(RestoresComplete(target.name, recovery.origin), recovery)

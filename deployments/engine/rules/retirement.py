@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
+from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, AllowQueueing, Drop, Explain, Retire
 from deployments.engine.rules import earlier_releases, rollout, wording
@@ -14,6 +15,27 @@ from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Interruption
+from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
+from deployments.statements.launch import LostDuringLaunch
+from deployments.statements.placement import AskingOtherMachines, LookingAgain, ReservationRefused
+from deployments.statements.replacement import (
+    BlockerStays,
+    GroupChangesMachine,
+    GroupHasMoved,
+    GroupMoves,
+    GroupStays,
+    MachineFull,
+    NeverRanThere,
+    PredecessorRestarted,
+    PredecessorStopped,
+    PreparationFailed,
+    PreparedAnew,
+    RemovedFromVersion,
+    SuccessorPrepared,
+    UpdateEnded,
+    UpdateHeldBack,
+    VersionChanged,
+)
 from deployments.storage.recovery.rules import is_node_lease_expired
 
 
@@ -54,10 +76,9 @@ def undo_refused_round(facts: DeploymentFacts, now: datetime) -> Iterator[Action
         return
     failed_sites = dict.fromkeys(instance.site for instance in failed if instance.site)
     parts = [facts.parts[site] for site in failed_sites]
-    host_names = ", ".join(part.name for part in parts) or failed[0].machine.name
-    reason = "; ".join(filter(None, (part.refusal for part in parts))) or failed[0].detail
-    retry_note = f", asking for bids again without {host_names}" if facts.launching else ""
-    explanation = f"commit refused{retry_note}: {host_names}: {reason}"[:1000]
+    host_names = tuple(part.name for part in parts) or (failed[0].machine.name,)
+    refusal = "; ".join(filter(None, (part.refusal for part in parts))) or failed[0].detail
+    explanation = ReservationRefused(refusal[:1000], host_names, will_retry=facts.launching)
     yield Explain(explanation, tuple(line for part in parts for line in part.refusal_lines))
     to_undo = [*held, *refused]
     if facts.launching:
@@ -73,14 +94,11 @@ def retry_broken_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Actio
     launched = [
         instance for instance in facts.instances if instance.round == facts.round and not instance.retired
     ]
-    lost_hosts = (_format_lost_host(facts, instance) for instance in launched if can_relocate(instance))
-    host_names = ", ".join(dict.fromkeys(lost_hosts))
-    reason = f"{host_names} was lost before all of it ran" if host_names else facts.stalled
+    reason = _explain_launch_losses(facts, launched) or facts.stalled
     if not launched or not reason:
         return
-    eviction_reasons = [instance.detail for instance in launched if instance.cause == Cause.EVICTED]
-    if eviction_reasons:
-        reason = eviction_reasons[0]
+    if evicted := [instance for instance in launched if instance.cause == Cause.EVICTED]:
+        reason = evicted[0].end_reason or reason
         yield AllowQueueing(reason)
     elif any(
         instance.cause == Cause.GPU_FAILED and (instance.has_run or instance.has_checkpoint)
@@ -88,13 +106,19 @@ def retry_broken_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Actio
     ):
         # Its program has run, so it waits for a repair as it would have if the card had failed a moment later.
         yield AllowQueueing(reason)
-    yield Explain(f"asking for bids again: {reason}")
+    yield Explain(LookingAgain(reason))
     yield from retire_or_discard(reason, launched)
 
 
-def _format_lost_host(facts: DeploymentFacts, instance: Instance) -> str:
-    host_name = wording.format_host_name(facts, instance)
-    return f"a GPU of {host_name}" if instance.cause == Cause.GPU_FAILED else host_name
+def _explain_launch_losses(facts: DeploymentFacts, launched: Iterable[Instance]) -> Statement | None:
+    by_gpu_failed = group_instances(
+        filter(can_relocate, launched), lambda instance: instance.cause == Cause.GPU_FAILED
+    )
+    hosts = {
+        gpu_failed: tuple(dict.fromkeys(wording.format_host_name(facts, instance) for instance in lost))
+        for gpu_failed, lost in by_gpu_failed.items()
+    }
+    return LostDuringLaunch(hosts.get(False, ()), gpu_hosts=hosts.get(True, ())) if hosts else None
 
 
 def retire_evicted(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -106,7 +130,7 @@ def retire_evicted(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
             if instance.machine.reclaimed and instance.phase is not Phase.HELD
         )
         for machine, instances in group_instances(guests, lambda instance: instance.machine).items():
-            yield Retire(wording.describe_reclaim(machine), instances, Interruption.EVICTED)
+            yield Retire(wording.explain_reclaim(machine), instances, Interruption.EVICTED)
 
 
 def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -122,7 +146,11 @@ def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         or (instance.node, instance.machine.id) not in active_placements
     )
     for (reason, is_retry), instances in group_instances(
-        displaced, lambda instance: (instance.detail, instance.interruption is Interruption.SITE_OFFLINE)
+        displaced,
+        lambda instance: (
+            instance.end_reason or instance.end_cause,
+            instance.interruption is Interruption.SITE_OFFLINE,
+        ),
     ).items():
         yield Retire(reason, instances, discards_results=is_retry)
 
@@ -138,23 +166,23 @@ def retire_unresumable(facts: DeploymentFacts, now: datetime) -> Iterator[Action
         instance.node: instance.machine for instance in sorted(placed, key=lambda instance: instance.round)
     }
 
-    def find_reason(instance: Instance) -> str:
+    def find_reason(instance: Instance) -> Statement | None:
         if facts.is_outdated(instance):
-            return "the deployment has another version by now"
+            return VersionChanged()
         if facts.predecessors:
-            return "it has to be prepared while the former version runs"
+            return PreparedAnew()
         if latest_machines.get(instance.node, instance.machine) != instance.machine:
-            return f"the rest of {instance.node} has moved"
+            return GroupHasMoved(instance.node)
         desired = facts.version[instance.name]
         # An offboarded, stopped machine also counts as given up, but it may return with a kept container.
         may_leave = instance.machine.removed or desired.restores or not desired.spec.workload.keep_container
         if instance.machine.given_up and may_leave:
-            return f"its node {instance.machine.name} was given up"
+            return OwnMachineGivenUp(instance.machine.name)
         if desired.restores and not instance.site:
             if is_node_lease_expired(instance.machine.lost_at, now):
-                return f"its node {instance.machine.name} is lost"
+                return OwnMachineLost(instance.machine.name)
             if not instance.begun:  # it may have waited for a restore that was abandoned
-                return f"it has never run on {instance.machine.name}"
+                return NeverRanThere(instance.machine.name)
         return earlier_releases.find_resume_obstacle(facts, instance)
 
     for reason, instances in group_by_reason(resuming, find_reason).items():
@@ -175,8 +203,8 @@ def retire_crowded_out(facts: DeploymentFacts, now: datetime) -> Iterator[Action
     if leaving := tuple(
         instance for instance in facts.waking if instance.node in movable_nodes and instance.fenced
     ):
-        yield Retire("its machine has no capacity for it", leaving)
-        yield Explain("asking other machines")
+        yield Retire(MachineFull(), leaving)
+        yield Explain(AskingOtherMachines())
 
 
 def retire_superseded(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -188,31 +216,31 @@ def retire_superseded(facts: DeploymentFacts, now: datetime) -> Iterator[Action]
     ]
     kept_machines = facts.held_back_machines
 
-    def find_reason(instance: Instance) -> str:
+    def find_reason(instance: Instance) -> Statement | None:
         predecessor = facts.current.get(instance.name, instance)
         if facts.is_outdated(instance):
-            return "the deployment has another version by now"
+            return VersionChanged()
         if facts.update is None and (instance.phase in BESIDE or instance.name in facts.held_back):
-            return "its update has ended"
+            return UpdateEnded()
         if instance.new and instance.name in facts.held_back:
-            return "the update is paused"
+            return UpdateHeldBack()
         if instance.new and any(
             other.name in instance.blocked_by for other in staying if other.round < instance.round
         ):
-            return "what it waits for stays by now"
+            return BlockerStays()
         if instance.new and kept_machines.get(instance.node, instance.machine).id != instance.machine.id:
-            return f"the rest of {instance.node} stays on {kept_machines[instance.node].name}"
+            return GroupStays(instance.node, kept_machines[instance.node].name)
         if instance.current:
-            return ""
+            return None
         is_elsewhere = instance.site and instance.machine != predecessor.machine
         if is_elsewhere and predecessor.resume and predecessor.attempt > instance.attempt:
             # This site stores results by attempt, so the two instances must not share a number.
-            return "what it replaces has started again"
+            return PredecessorRestarted()
         if predecessor is instance or predecessor.retired or predecessor.awaits_resume:
-            return "it could not be prepared" if instance.phase is Phase.ABORTED else ""
+            return PreparationFailed() if instance.phase is Phase.ABORTED else None
         if predecessor.desired is Desired.STOP and not predecessor.paused:
-            return "somebody has stopped what it replaces"
-        return "" if facts.is_outdated(predecessor) else "the deployment has another version by now"
+            return PredecessorStopped()
+        return None if facts.is_outdated(predecessor) else VersionChanged()
 
     for reason, instances in group_by_reason(facts.list_in_phase(*NEW, *BESIDE), find_reason).items():
         # A retired allocation is placed again at once. One that never ran is dropped, and keeps the rollout order.
@@ -229,14 +257,11 @@ def retire_blocking_instances(facts: DeploymentFacts, now: datetime) -> Iterator
     """Retire the instances that cannot run beside a new instance, once that is prepared and due."""
     if facts.move and facts.move.volumes and facts.unprepared_nodes:
         return  # a move with volumes stops all of its old instances together
-    reasons: dict[Instance, str] = {}
+    reasons: dict[Instance, Statement] = {}
     prepared = filter(facts.is_prepared, rollout.list_due_instances(facts, now))
     for node, successors in group_instances(prepared, lambda instance: instance.node).items():
-        for blocker, detail in _iter_node_blockers(facts, node, successors):
-            reason = "the new one is prepared"
-            if facts.update and detail:
-                reason += f", and {detail}"
-            reasons.setdefault(blocker, reason)
+        for blocker, obstacle in _iter_node_blockers(facts, node, successors):
+            reasons.setdefault(blocker, SuccessorPrepared(obstacle if facts.update else None))
     unretired = (blocker for blocker in reasons if not blocker.retired)
     for reason, instances in group_instances(unretired, lambda blocker: reasons[blocker]).items():
         yield Retire(reason, instances)
@@ -244,7 +269,7 @@ def retire_blocking_instances(facts: DeploymentFacts, now: datetime) -> Iterator
 
 def _iter_node_blockers(
     facts: DeploymentFacts, node: str, successors: Iterable[Instance]
-) -> Iterator[tuple[Instance, str]]:
+) -> Iterator[tuple[Instance, Statement | None]]:
     """Yield each instance that must stop for the prepared successors of an ensemble node, with the reason.
 
     An ensemble node changes its machine as a whole. Until all of it is prepared, only direct predecessors stop on
@@ -258,9 +283,9 @@ def _iter_node_blockers(
             if on_other_machine and is_other_allocation and not node_prepared:
                 continue
             if is_other_allocation and blocker.name in successor.blocked_by:
-                yield blocker, successor.blocked_reason
+                yield blocker, PlainText(successor.blocked_reason) if successor.blocked_reason else None
             else:
-                move_reason = "its ensemble node changes its machine" if on_other_machine else ""
+                move_reason = GroupChangesMachine() if on_other_machine else None
                 yield blocker, rollout.find_stop_first_reason(facts, successor) or move_reason
 
 
@@ -276,7 +301,7 @@ def drop_removed_allocations(facts: DeploymentFacts, now: datetime) -> Iterator[
         and rollout.is_rollout_complete(facts, now)
     )
     if to_drop := tuple(instance for instance in removed if rollout_done or instance.retired):
-        yield Drop("the version does not have it", to_drop)
+        yield Drop(RemovedFromVersion(), to_drop)
 
 
 def retire_left_behind(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -293,4 +318,4 @@ def retire_left_behind(facts: DeploymentFacts, now: datetime) -> Iterator[Action
         if instance.node in moving_nodes and instance.desired is Desired.RUN
     )
     if ended:
-        yield Retire("its ensemble node moves", ended, discards_results=True)
+        yield Retire(GroupMoves(), ended, discards_results=True)

@@ -9,6 +9,7 @@ from collections import Counter
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase
@@ -16,6 +17,7 @@ from deployments.engine.subjects import Instance
 from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState
 from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, AllocationType
+from deployments.statements.replacement import NoUpdateWatches, VolumesCopiedBetween
 
 
 def list_due_instances(facts: DeploymentFacts, now: datetime) -> list[Instance]:
@@ -178,15 +180,16 @@ def _list_awaited_dependencies(facts: DeploymentFacts, spec: AllocationSpec) -> 
     return set(spec.depends_on) - satisfied
 
 
-def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
-    """Return why a new instance cannot run beside the one that it replaces, or ""."""
+def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> Statement | None:
+    """Return why a new instance cannot run beside the one that it replaces, or None."""
     if facts.update is None:
-        return "no update watches it"
+        return NoUpdateWatches()
     if facts.move and facts.move.volumes:
-        return "the volumes are copied in between"
+        return VolumesCopiedBetween()
     version_reason = facts.version[new.name].gap(back=facts.update.back)
     machine_reason = new.blocked_reason if new.name in new.blocked_by else ""
-    return earlier_releases.find_stop_first_reason(facts, new) or version_reason or machine_reason
+    text = version_reason or machine_reason
+    return earlier_releases.find_stop_first_reason(facts, new) or (PlainText(text) if text else None)
 
 
 def list_blocking_instances(facts: DeploymentFacts, new: Instance) -> list[Instance]:

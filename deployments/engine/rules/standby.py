@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
+from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import (
     CommitRefused,
     DeploymentFacts,
@@ -36,6 +37,21 @@ from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Desired, Status
+from deployments.statements.placement import ReservationRefused
+from deployments.statements.standbys import (
+    KeptAsStandby,
+    NeedsStandby,
+    NoOtherStandbyMachine,
+    PrimaryLost,
+    PrimaryOnStandbyMachine,
+    PrimaryRefused,
+    StandbyGone,
+    StandbyMachineChosen,
+    StandbyOutdated,
+    StandbyUnneeded,
+    StandbyYields,
+)
+from deployments.statements.steps import RoundUndecided
 
 Standby = tuple[Instance, ...]
 
@@ -100,9 +116,9 @@ def activate_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]
         primaries = [instance for instance in unplaced if instance.node == node]
         lost = [instance for instance in primaries if instance.retired and instance.cause == Cause.NODE_LOST]
         if lost:
-            reason = f"{wording.format_host_name(facts, lost[0])} is lost"
+            reason: Statement = PrimaryLost(wording.format_host_name(facts, lost[0]))
         elif primaries and node in refused_nodes and facts.update is None:
-            reason = f"{primaries[0].machine.name} does not take it"
+            reason = PrimaryRefused(primaries[0].machine.name)
         else:
             continue
         needed = tuple(spare for spare in _choose_standby(spares) if spare.name in facts.missing)
@@ -141,9 +157,9 @@ def retire_unusable_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[
         failed_spares = [instance for instance in standby if not instance.live and not can_relocate(instance)]
         if not reason and facts.update is None:
             if not still_needed[first.node]:
-                reason = "the standby is no longer needed"
+                reason = StandbyUnneeded()
             elif not failed_spares and not _is_usable(facts, standby):
-                reason = "the standby does not have what runs now"
+                reason = StandbyOutdated()
         if reason and first.desired is Desired.HOLD:
             yield Discard(reason, standby)
         elif reason:
@@ -152,32 +168,32 @@ def retire_unusable_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[
             still_needed[first.node] -= 1
         elif live_spares := tuple(instance for instance in standby if instance.live):
             # The failed instance is not retired, so that the next round excludes its machine.
-            yield Retire(wording.describe_failure(failed_spares[0]), live_spares)
+            yield Retire(wording.explain_failure(failed_spares[0]), live_spares)
 
 
-def _find_unfit_reason(facts: DeploymentFacts, standby: Standby) -> str:
-    """Return why a standby cannot stay on its machine, or ""."""
+def _find_unfit_reason(facts: DeploymentFacts, standby: Standby) -> Statement | None:
+    """Return why a standby cannot stay on its machine, or None."""
     first = standby[0]
     if first.desired is Desired.HOLD:
         if refused := [instance for instance in standby if not instance.live]:
-            return f"commit refused: {refused[0].detail}"
+            return ReservationRefused(refused[0].detail)
         if not _is_settled(facts):
-            return "what is to run comes first"
+            return StandbyYields()
     if ended := [instance for instance in standby if can_relocate(instance)]:
-        return ended[0].detail or "its site no longer has it"
+        return ended[0].end_reason or StandbyGone()
     if any(
         instance.node == first.node and instance.machine.id == first.machine.id
         for instance in facts.primaries.dispatched
     ):
-        return f"{first.node} runs on {first.machine.name} now"
-    return first.notice or wording.describe_standby_refusal(first.machine)
+        return PrimaryOnStandbyMachine(first.node, first.machine.name)
+    return PlainText(first.notice) if first.notice else wording.explain_standby_refusal(first.machine)
 
 
 def place_missing_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Yield the next placement action for a missing standby. Each round covers one ensemble node, in rotation."""
     if held := tuple(instance for instance in facts.spares if instance.phase is Phase.HELD):
         if all(map(facts.is_confirmed, held)):
-            yield Prepare("they are a standby", held)
+            yield Prepare(KeptAsStandby(), held)
         return
     nodes = list(count_missing_standbys(facts))
     if not nodes:
@@ -197,18 +213,18 @@ def place_missing_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
     )
     match bidding:
         case None if _can_start_round(facts, now):
-            yield RequestBids("they lack a standby", names, {}, standby=node)
+            yield RequestBids(NeedsStandby(), names, {}, standby=node)
         case RoundOpen():
-            yield RequestBids("the round is not decided", names, {}, standby=node)
+            yield RequestBids(RoundUndecided(), names, {}, standby=node)
         case RoundWon(machines):
-            yield Commit(f"{machines[node].name} bids for a standby of {node}", names, machines, standby=node)
+            yield Commit(StandbyMachineChosen(node, machines[node].name), names, machines, standby=node)
         case RoundFailed(lines=lines) | CommitRefused(lines=lines):
             lines = wording.build_failure_reasons(facts, failed_spares) + _filter_relevant_reasons(
                 node, lines
             )
-            yield Explain(wording.describe_missing_standbys(count_missing_standbys(facts), lines), lines)
+            yield Explain(wording.explain_missing_standbys(count_missing_standbys(facts), lines), lines)
             if failed_spares:
-                yield Retire("no other machine bids for the standby", failed_spares)
+                yield Retire(NoOtherStandbyMachine(), failed_spares)
 
 
 def _can_start_round(facts: DeploymentFacts, now: datetime) -> bool:

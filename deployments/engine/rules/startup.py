@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import (
     Action,
@@ -24,6 +25,19 @@ from deployments.engine.rules.phases import BESIDE, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import RESTORED_BY_NODE, AllocationStatus, Desired, TransferState
+from deployments.statements.launch import DependencyNeverReady
+from deployments.statements.replacement import SuccessorPrepared, SuccessorStarts, SuccessorUp
+from deployments.statements.steps import (
+    DependenciesReady,
+    NoDependencies,
+    NothingInTheWay,
+    PredecessorsEnded,
+    PredecessorsServe,
+    PredecessorsStillRun,
+    ResumeRequested,
+    SuccessorsPassedTrial,
+    WaitsForOthers,
+)
 
 
 def resume_ended_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -44,7 +58,7 @@ def resume_ended_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
         ):
             waiting.add(instance.name)
     if resuming := tuple(instance for instance in ended if instance.name not in waiting):
-        yield Resume("somebody has asked for it", resuming)
+        yield Resume(ResumeRequested(), resuming)
 
 
 def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -61,15 +75,15 @@ def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     runnable = [] if facts.predecessors else _list_runnable(facts, candidates, now)
     replaced = tuple(facts.paused[instance.name] for instance in runnable if instance.name in facts.paused)
     if replaced:
-        yield Retire("the new one starts", replaced)
+        yield Retire(SuccessorStarts(), replaced)
     by_runs_beside = group_instances(
         runnable, lambda instance: not instance.current and facts.is_serving(instance.name)
     )
     for runs_beside, instances in by_runs_beside.items():
         if runs_beside:
-            yield RunBeside("what they replace serves until they are up", instances)
+            yield RunBeside(PredecessorsServe(), instances)
         else:
-            yield SwitchOver("their capacity is committed, and nothing is in their way", instances)
+            yield SwitchOver(NothingInTheWay(), instances)
     runnable_keys = {instance.key for instance in runnable}
     held = tuple(
         instance
@@ -78,9 +92,9 @@ def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     )
     if held:
         replacing = facts.predecessors or not all(instance.current for instance in held)
-        yield Prepare("what they replace still runs" if replacing else "they wait for others", held)
+        yield Prepare(PredecessorsStillRun() if replacing else WaitsForOthers(), held)
     if not facts.unprepared_nodes and any(not predecessor.stopping for predecessor in facts.predecessors):
-        yield StopPredecessors(earlier_releases.describe_unprepared_sites(facts) or "the new one is prepared")
+        yield StopPredecessors(earlier_releases.explain_unprepared_sites(facts) or SuccessorPrepared())
 
 
 def _list_runnable(facts: DeploymentFacts, candidates: list[Instance], now: datetime) -> list[Instance]:
@@ -172,9 +186,9 @@ def switch_to_successors(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         facts.current[name] for name in names if facts.is_serving(name) or name in facts.paused
     )
     if predecessors:
-        yield Retire("the new one is up", predecessors)
+        yield Retire(SuccessorUp(), predecessors)
     if successors:
-        yield SwitchOver("they are up" if predecessors else "what they replace has ended", successors)
+        yield SwitchOver(SuccessorsPassedTrial() if predecessors else PredecessorsEnded(), successors)
 
 
 def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -186,7 +200,7 @@ def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     if all(instance.begun for instance in local) or facts.predecessors or has_unconfirmed_commit(facts):
         return
     unstarted = [instance for instance in local if not instance.begun]
-    unstartable = group_by_reason(unstarted, lambda instance: _describe_failed_dependency(facts, instance))
+    unstartable = group_by_reason(unstarted, lambda instance: _find_failed_dependency(facts, instance))
     if unstartable:
         for reason, instances in unstartable.items():
             yield WriteOff(reason, instances, Cause.DEPENDENCY_FAILED)
@@ -220,8 +234,7 @@ def start_local_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
 
     if startable := tuple(instance for instance in unstarted if not must_wait(instance)):
         is_first_level = max_level == 0 and all(instance.level == 0 for instance in startable)
-        reason = "they depend on nothing" if is_first_level else "what they depend on is ready"
-        yield Start(reason, startable)
+        yield Start(NoDependencies() if is_first_level else DependenciesReady(), startable)
 
 
 def has_unconfirmed_commit(facts: DeploymentFacts) -> bool:
@@ -243,14 +256,13 @@ def _get_wait_conditions(facts: DeploymentFacts, instance: Instance) -> Mapping[
     return desired.spec.wait_for if desired else {}
 
 
-def _describe_failed_dependency(facts: DeploymentFacts, instance: Instance) -> str:
-    """Describe a dependency from the instance's own round that will never be ready, or return ""."""
+def _find_failed_dependency(facts: DeploymentFacts, instance: Instance) -> Statement | None:
+    """Name a dependency from the instance's own round that will never be ready, or return None."""
     for name in _get_dependencies(facts, instance):
         dependency = facts.current.get(name)
         if dependency is None or dependency.round != instance.round or dependency.active:
             continue
         condition = _get_wait_conditions(facts, instance).get(name)
         if dependency.status is AllocationStatus.FAILED or not dependency.meets_condition(condition):
-            outcome = "failed" if dependency.ready else "not completed"
-            return f"it depends on {dependency}, which has {outcome}"
-    return ""
+            return DependencyNeverReady(name, has_failed=dependency.ready)
+    return None

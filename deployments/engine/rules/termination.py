@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import STOPPED_FOR_SHUTDOWN, STOPPED_FOR_SLEEP
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, Suspend, WriteOff
 from deployments.engine.rules import earlier_releases, placement, wording
@@ -23,11 +23,26 @@ from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
 from deployments.rules.reasons import (
     LENDING,
     ReasonLine,
-    describe_missed_deadline,
-    describe_placement_failure,
 )
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Interruption, Status, awaits_resume
-from node.pages.rules.formats import format_time_span
+from deployments.statements.absences import (
+    ManagingSiteSilent,
+    ReservationExpired,
+    StopOverdue,
+    StopWaitsForMachine,
+    StopWaitsForSite,
+)
+from deployments.statements.launch import (
+    AwaitedTaskStopped,
+    DeadlinePassed,
+    PredecessorKeepsRunning,
+    StaysAsleep,
+)
+from deployments.statements.lists import combine_reasons
+from deployments.statements.pauses import ContractOver
+from deployments.statements.placement import FailedCheck, ReservationRefused, build_placement_failure
+from deployments.statements.queue import QueueTimedOut
+from deployments.statements.requests import DeploymentShutDown, DeploymentSleeps
 
 
 def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -37,25 +52,28 @@ def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
     silent_s = (now - job.confirmed_at).total_seconds() - job.downtime_s
     offline_reason = find_pause_reason(silent_s, job.offline_limit_s, job.budget_s)
     if job.parted or (offline_reason and job.offline_limit_s is None):
-        yield Fail(job.parted or f"its orchestrator was silent for {format_time_span(silent_s)}")
+        yield Fail(job.parted or ManagingSiteSilent(silent_s))
         return
 
-    def find_stop_cause(instance: Instance) -> tuple[str, Interruption | None]:
+    def find_stop_cause(instance: Instance) -> tuple[Statement | None, Interruption | None]:
         if reason := _find_give_back_reason(facts, job, instance, now):
             return reason, None
         if instance.awaits_resume:
             if reason := find_stranding_reason(instance):
                 return reason, Interruption.EVICTED
         elif not instance.active or instance.phase is Phase.HELD:
-            return "", None
+            return None, None
         elif instance.machine.reclaimed:
-            return wording.describe_reclaim(instance.machine), Interruption.EVICTED
+            return wording.explain_reclaim(instance.machine), Interruption.EVICTED
         if offline_reason:
             return offline_reason, Interruption.SITE_OFFLINE
-        return "", None
+        return None, None
 
-    disallowed = group_instances(facts.instances, find_stop_cause)
-    allowed = disallowed.pop(("", None), ())
+    by_cause = group_instances(facts.instances, find_stop_cause)
+    allowed = by_cause.get((None, None), ())
+    disallowed = {
+        (reason, interruption): group for (reason, interruption), group in by_cause.items() if reason
+    }
     job_continues = any(instance.active or instance.awaits_resume for instance in allowed)
     only_interrupted = all(interruption for _, interruption in disallowed)
     for (reason, interruption), instances in disallowed.items():
@@ -68,7 +86,7 @@ def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
                 awaits_resume(instance.resume, interruption, paused=pauses) for instance in group
             )
     if disallowed and not job_continues:
-        yield Suspend("; ".join(reason for reason, _ in disallowed))
+        yield Suspend(combine_reasons(*(reason for reason, _ in disallowed)))
 
 
 def _pauses_at_provider(interruption: Interruption | None, instance: Instance) -> bool:
@@ -78,15 +96,17 @@ def _pauses_at_provider(interruption: Interruption | None, instance: Instance) -
     return interruption is Interruption.EVICTED and instance.can_pause and not instance.leased
 
 
-def _find_give_back_reason(facts: DeploymentFacts, job: JobFacts, instance: Instance, now: datetime) -> str:
-    """Return why a provider permanently returns an instance to its orchestrator, or ""."""
+def _find_give_back_reason(
+    facts: DeploymentFacts, job: JobFacts, instance: Instance, now: datetime
+) -> Statement | None:
+    """Return why a provider permanently returns an instance to its orchestrator, or None."""
     if not instance.active:
         was_lost = instance.cause == Cause.NODE_LOST and instance.desired in WANTED
-        return instance.detail if was_lost else ""
+        return instance.end_reason if was_lost else None
     silent_s = (now - job.confirmed_at).total_seconds()
     if instance.phase is Phase.HELD:
         expired = job.committed_until is not None and now > job.committed_until
-        return "its orchestrator did not start it before the commit expired" if expired else ""
+        return ReservationExpired() if expired else None
     # A waiting successor runs nothing, so it may outlast the lease. It must, because its orchestrator may stop
     # the predecessor for it until this site counts as lost.
     grace_s = 0.0
@@ -94,10 +114,10 @@ def _find_give_back_reason(facts: DeploymentFacts, job: JobFacts, instance: Inst
         slack_s = max(0.0, job.lease_s - NUMBERS.job_lease_s)
         grace_s = LOST_TIMEOUT_WHILE_STARTING.total_seconds() + slack_s
     if instance.leased and 0 < job.lease_s < silent_s - grace_s:
-        return f"its orchestrator was silent for {format_time_span(silent_s)}"
+        return ManagingSiteSilent(silent_s)
     if instance.uncovered:
-        return "its contract has ended"
-    return wording.describe_standby_refusal(instance.machine) if instance.spare else ""
+        return ContractOver()
+    return wording.explain_standby_refusal(instance.machine) if instance.spare else None
 
 
 def fail_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -113,22 +133,25 @@ def fail_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     )
     if failure is None:
         return
-    still_running = [str(predecessor) for predecessor in facts.predecessors if not predecessor.stopping]
     if reason := _find_machine_absence(facts, failure.lines):
-        yield Suspend(f"it sleeps on: {reason}")
-    elif still_running:
-        yield Fail(f"{failure.reason}; {', '.join(still_running)} keeps running", failure.lines)
+        yield Suspend(StaysAsleep(reason))
+    elif spared := [
+        PredecessorKeepsRunning(old.name, old.id) for old in facts.predecessors if not old.stopping
+    ]:
+        yield Fail(combine_reasons(failure.reason, *spared), failure.lines)
     else:
         yield failure
 
 
-def _find_machine_absence(facts: DeploymentFacts, lines: Iterable[ReasonLine]) -> str:
-    """Return why the machine of a waking deployment is offline or reclaimed, or "". It then stays asleep."""
+def _find_machine_absence(facts: DeploymentFacts, lines: Iterable[ReasonLine]) -> Statement | None:
+    """Return why the machine of a waking deployment is offline or reclaimed, or None. It then stays asleep."""
     machines = {instance.machine.name for instance in facts.waking}
     lending_pauses = (
-        line["message"] for line in lines if line["peer"] in machines and line["check"] == LENDING
+        FailedCheck(LENDING, line["message"])
+        for line in lines
+        if line["peer"] in machines and line["check"] == LENDING
     )
-    return facts.offline_reason or next(lending_pauses, "")
+    return facts.offline_reason or next(lending_pauses, None)
 
 
 def _check_forbidden(facts: DeploymentFacts) -> Fail | None:
@@ -142,8 +165,8 @@ def _check_deadline(facts: DeploymentFacts, now: datetime) -> Fail | None:
     if facts.status is Status.PROVISIONING and unready <= facts.unwaited.kept:
         return None  # everything has started, and the unhealthy instances are allowed to keep running
     deadline_reasons = wording.build_deadline_reasons(facts)
-    reason = describe_missed_deadline(facts.status, deadline_reasons)
-    return Fail(f"{reason}; {facts.reason}" if facts.reason else reason, deadline_reasons + facts.reasons)
+    reason = DeadlinePassed(facts.status, wording.list_unready_services(facts))
+    return Fail(combine_reasons(reason, facts.reason), deadline_reasons + facts.reasons)
 
 
 def _check_failed_instances(facts: DeploymentFacts) -> Fail | None:
@@ -170,7 +193,7 @@ def _check_failed_instances(facts: DeploymentFacts) -> Fail | None:
             instance.cause == Cause.REFUSED and not instance.leased for instance in fatal
         )
         return Fail(
-            wording.describe_failure(fatal[0]),
+            wording.explain_failure(fatal[0]),
             wording.build_failure_reasons(facts, failed),
             sleeps_on=stays_asleep,
         )
@@ -183,28 +206,25 @@ def _check_failed_instances(facts: DeploymentFacts) -> Fail | None:
         instance for instance in awaited_instances if instance.status is AllocationStatus.TERMINATED
     ]
     if terminated:
-        reason = f"{terminated[0]} was stopped, but others wait for it to complete"
-        return Fail(reason, wording.build_failure_reasons(facts, terminated))
+        return Fail(AwaitedTaskStopped(terminated[0].name), wording.build_failure_reasons(facts, terminated))
     return None
 
 
 def _check_placement(facts: DeploymentFacts, now: datetime) -> Fail | None:
     match facts.bidding:
         case CommitRefused(detail, lines, final=True):
-            return Fail(f"commit refused: {detail}", lines)
+            return Fail(ReservationRefused(detail), lines)
         case RoundFailed() if placement.awaits_late_bids(facts, facts.bidding, now):
             return None
         case RoundFailed(nodes, lines) if placement.find_enqueue_action(facts, facts.bidding, now) is None:
-            reason = describe_placement_failure(nodes, lines)
-            if placement.has_queue_timed_out(facts, now):
-                reason = f"not placed within its time in the queue: {reason}"
-            return Fail(reason, lines)
+            reason = build_placement_failure(nodes, lines)
+            return Fail(QueueTimedOut(reason) if placement.has_queue_timed_out(facts, now) else reason, lines)
     return None
 
 
 def stop_all_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Stop the current instances, which may start again later, and retire or discard the others."""
-    reason = STOPPED_FOR_SLEEP if facts.asleep else facts.failure or STOPPED_FOR_SHUTDOWN
+    reason = DeploymentSleeps() if facts.asleep else facts.failure or DeploymentShutDown()
     to_stop = [
         instance
         for instance in facts.instances
@@ -232,17 +252,13 @@ def write_off_unreachable(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     """Finish a shutdown without unreachable nodes and sites. They get the stop request when they return."""
     for machine, instances in group_instances(facts.live, lambda instance: instance.machine).items():
         if machine.lost_at is not None or machine.offline:
-            state = "offline" if machine.offline else "lost"
-            reason = f"{machine.name} is {state}: what may still run there is removed when it is back"
-            yield WriteOff(reason, instances, Cause.UNCONFIRMED)
+            yield WriteOff(StopWaitsForMachine(machine.name, machine.offline), instances, Cause.UNCONFIRMED)
     remote = (instance for instance in facts.live if instance.site)
     for site, instances in group_instances(remote, lambda instance: instance.site).items():
         part = facts.parts[site]
         if part.stop_asked_at is None or is_part_end_awaited(part, now):
             continue
         if part.tries:
-            reason = f"{part.name} could not be reached ({part.trouble}): it will be told to stop as soon as it answers"
+            yield WriteOff(StopWaitsForSite(part.name, part.trouble), instances, Cause.UNCONFIRMED)
         else:
-            limit = format_time_span(NUMBERS.part_stop_max_s)
-            reason = f"{part.name} has not stopped its part within {limit}: it is asked again"
-        yield WriteOff(reason, instances, Cause.UNCONFIRMED)
+            yield WriteOff(StopOverdue(part.name, NUMBERS.part_stop_max_s), instances, Cause.UNCONFIRMED)

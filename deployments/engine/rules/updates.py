@@ -6,16 +6,24 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, FinishUpdate, PauseUpdate, RollBack, UpdateAction, WidenPlacement
 from deployments.engine.rules import placement, rollout, wording
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance, MoveFacts, UpdateFacts
 from deployments.rules.failures import Cause
-from deployments.rules.reasons import ReasonLine, describe_placement_failure
+from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import ROLLBACK_STATES, AllocationStatus, Desired, TransferState, UpdateState
 from deployments.spec.ensemble.model import PAUSE
-from node.pages.rules.formats import format_time_span
+from deployments.statements.moves import NothingLeftToMove, VolumesNotCopied
+from deployments.statements.placement import (
+    FailedCheck,
+    FormerMachineRefuses,
+    ReservationRefused,
+    build_placement_failure,
+)
+from deployments.statements.updates import CanariesUp, RollbackFailed, StoppedDuringUpdate, UpdateTimedOut
 
 
 def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -32,7 +40,7 @@ def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
     if isinstance(bidding, RoundFailed):
         former_machines = placement.map_former_machines(facts)
         if any(node in former_machines for node in bidding.nodes):
-            yield WidenPlacement(f"{', '.join(bidding.nodes)} cannot be placed where it ran")
+            yield WidenPlacement(FormerMachineRefuses(bidding.nodes))
             return
     if update.state is UpdateState.HALTED:
         return
@@ -52,7 +60,7 @@ def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         yield _build_abort_action(
             facts,
             update,
-            wording.describe_trial_failure(failed[0]),
+            wording.explain_trial_failure(failed[0]),
             wording.build_failure_reasons(facts, ended),
             failed[0],
         )
@@ -60,27 +68,24 @@ def abort_failing_update(facts: DeploymentFacts, now: datetime) -> Iterator[Acti
         yield _build_timeout_action(facts, update)
     elif isinstance(bidding, RoundFailed) and update.state is UpdateState.ROLLING:
         yield _build_abort_action(
-            facts, update, describe_placement_failure(bidding.nodes, bidding.lines), bidding.lines, None
+            facts, update, build_placement_failure(bidding.nodes, bidding.lines), bidding.lines, None
         )
     elif isinstance(bidding, CommitRefused) and bidding.final and not update.back:
-        yield _build_abort_action(facts, update, f"commit refused: {bidding.detail}", bidding.lines, None)
+        yield _build_abort_action(facts, update, ReservationRefused(bidding.detail), bidding.lines, None)
 
 
 def _build_timeout_action(facts: DeploymentFacts, update: UpdateFacts) -> UpdateAction:
     """Return the action that aborts an update at its progress deadline."""
     unready = [instance for instance in facts.on_trial if not instance.up]
     lines = tuple(wording.build_unready_reason(facts, instance, update.patience_s) for instance in unready)
+    obstacle = facts.reason
     if update.move and update.move.copying is not TransferState.DONE:
-        detail = f"the volumes were not copied ({update.move.trouble or 'no progress'})"
-        lines = ()
+        obstacle, lines = VolumesNotCopied(update.move.trouble), ()
     elif stuck := [job for job in facts.due_checkpoints.values() if job.checkpoint_problem]:
-        detail = stuck[0].checkpoint_problem
-        lines = ()
+        obstacle, lines = PlainText(stuck[0].checkpoint_problem), ()
     elif lines:
-        detail = lines[0]["message"]
-    else:
-        detail = facts.reason or "it has made no progress"
-    reason = f"not ready within {format_time_span(update.patience_s)}: {detail}"
+        obstacle = FailedCheck(lines[0]["check"], lines[0]["message"])
+    reason = UpdateTimedOut(update.patience_s, obstacle)
     first_dispatched = next((instance for instance in unready if not instance.new), None)
     return _build_abort_action(facts, update, reason, lines, first_dispatched)
 
@@ -103,7 +108,7 @@ def _should_retry_round(facts: DeploymentFacts, update: UpdateFacts, now: dateti
 
 def _check_move_failure(facts: DeploymentFacts, update: UpdateFacts, move: MoveFacts) -> UpdateAction | None:
     if not update.back and move.copying is TransferState.FAILED:
-        return RollBack(move.trouble, UpdateState.UNDOING)
+        return RollBack(PlainText(move.trouble) if move.trouble else None, UpdateState.UNDOING)
     if update.back and isinstance(facts.bidding, RoundFailed) and not move.ran_elsewhere:
         # The newest data is still on the original machine, so ordinary placement will choose that machine.
         return FinishUpdate(update.reason, ROLLBACK_STATES[update.state])
@@ -132,14 +137,12 @@ def _compute_progress_deadline(facts: DeploymentFacts, update: UpdateFacts, now:
 def _build_abort_action(
     facts: DeploymentFacts,
     update: UpdateFacts,
-    reason: str,
+    reason: Statement,
     lines: tuple[ReasonLine, ...],
     failed: Instance | None,
 ) -> UpdateAction:
     if update.back:
-        return FinishUpdate(
-            f"{update.reason}; going back has failed, too: {reason}", ROLLBACK_STATES[update.state]
-        )
+        return FinishUpdate(RollbackFailed(update.reason, reason), ROLLBACK_STATES[update.state])
     if _has_given_up_origin(facts):
         return FinishUpdate(reason, UpdateState.DONE)  # going back would wait for the offline machine again
     if (
@@ -167,13 +170,13 @@ def finish_or_pause_update(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
     if update.back:
         yield FinishUpdate(update.reason, ROLLBACK_STATES[update.state])
     elif update.canary:
-        yield PauseUpdate("its canaries are up", UpdateState.PAUSED)
+        yield PauseUpdate(CanariesUp(), UpdateState.PAUSED)
     elif failed := _find_failure_at_origin(facts):
-        reason = f"nothing is left to move: {wording.describe_trial_failure(failed)}"
+        reason = NothingLeftToMove(wording.explain_trial_failure(failed))
         yield RollBack(reason, UpdateState.UNDOING)
         yield FinishUpdate(reason, UpdateState.UNDONE)
     else:
-        yield FinishUpdate("", UpdateState.DONE)
+        yield FinishUpdate(None, UpdateState.DONE)
 
 
 def _find_failure_at_origin(facts: DeploymentFacts) -> Instance | None:
@@ -191,6 +194,6 @@ def cancel_update_on_stop(facts: DeploymentFacts, now: datetime) -> Iterator[Act
     if update.back:
         yield FinishUpdate(update.reason, ROLLBACK_STATES[update.state])
     else:
-        reason = facts.failure or "the deployment was stopped"
+        reason = facts.failure or StoppedDuringUpdate()
         yield RollBack(reason, UpdateState.CANCELLING)
         yield FinishUpdate(reason, UpdateState.CANCELLED)

@@ -1,4 +1,4 @@
-"""Builds the messages and structured reasons that the rules attach to their actions."""
+"""Builds the statements and failed checks that the rules attach to their actions."""
 
 from __future__ import annotations
 
@@ -7,39 +7,68 @@ from collections.abc import Iterable, Mapping, Sequence
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.legacy_text import is_start_blocked
 from capabilities.rules.product import DMS
+from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
-from deployments.engine.plan import Evict, Retire, format_instance_names
+from deployments.engine.plan import (
+    Evict,
+    Retire,
+    list_machine_names,
+    list_service_names,
+)
 from deployments.engine.subjects import Instance, MachineFacts, UpdateFacts
-from deployments.rules.failures import build_failure_reason, describe_allocation_failure, describe_cause
-from deployments.rules.reasons import ReasonLine, describe_reason, fill_reason_fields
-from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState
+from deployments.rules.failures import (
+    PLACE_LOST,
+    Cause,
+    build_failure_reason,
+)
+from deployments.rules.reasons import ReasonLine, fill_reason_fields
+from deployments.rules.states import (
+    EVICTIONS,
+    AllocationStatus,
+    Desired,
+    HealthState,
+    Interruption,
+    Status,
+    UpdateState,
+)
+from deployments.statements.failures import ServiceFailed
+from deployments.statements.launch import UnreadyService
+from deployments.statements.moves import Moving
+from deployments.statements.pauses import (
+    Continuation,
+    MachineBeingDrained,
+    MachineReclaimed,
+    PausedUntilResumed,
+    ServicesPaused,
+)
+from deployments.statements.placement import build_failed_check
+from deployments.statements.replacement import ContainerFilesLost, ServicesRetired
+from deployments.statements.standbys import StandbyCount, StandbysMissing
+from deployments.statements.status import FailingHealthCheck
+from deployments.statements.updates import EndedOnTrial, GoingBack, SuccessorCompleted, UpdatePaused, Updating
 from node.machine.rules.instances import to_instance_id
-from node.pages.rules.formats import format_count
 
 MORE_TIME_HINT = "give it more time (--deadline)"
 
 
-def describe_reclaim(machine: MachineFacts) -> str:
+def explain_reclaim(machine: MachineFacts) -> Statement:
     """Return why guests leave a machine."""
-    return machine.reclaim_reason or f"{machine.name} is for its owners now"
+    return machine.reclaim_reason or MachineReclaimed(machine.name)
 
 
-def describe_standby_refusal(machine: MachineFacts) -> str:
-    """Return why a machine keeps no standby, or ""."""
+def explain_standby_refusal(machine: MachineFacts) -> Statement | None:
+    """Return why a machine keeps no standby, or None."""
     if machine.reclaimed:
-        return describe_reclaim(machine)
-    return f"{machine.name} is being drained" if machine.draining else ""
+        return explain_reclaim(machine)
+    return MachineBeingDrained(machine.name) if machine.draining else None
 
 
-def describe_missing_standbys(missing: Mapping[str, tuple[int, int]], lines: Sequence[ReasonLine]) -> str:
+def explain_missing_standbys(
+    missing: Mapping[str, tuple[int, int]], lines: Sequence[ReasonLine]
+) -> Statement:
     """Return which ensemble nodes lack standbys, with the first reason."""
-    shortage = ", ".join(
-        f"{node} has {existing} of {format_count(needed, 'standby')}"
-        for node, (existing, needed) in missing.items()
-    )
-    if shortage and lines:
-        return f"{shortage}: {describe_reason(lines[0])}"
-    return shortage
+    counts = tuple(StandbyCount(node, existing, needed) for node, (existing, needed) in missing.items())
+    return StandbysMissing(counts, build_failed_check(lines[0]) if lines else None)
 
 
 def build_no_machine_reason(node: str) -> ReasonLine:
@@ -55,40 +84,33 @@ def format_host_name(facts: DeploymentFacts, instance: Instance) -> str:
     return facts.parts[instance.site].name if instance.site else instance.machine.name
 
 
-def describe_failure(instance: Instance) -> str:
-    """Return one sentence that names an instance and why it failed."""
-    return describe_allocation_failure(instance, instance.cause, instance.detail)
+def explain_failure(instance: Instance) -> Statement:
+    """Return that an instance has failed, and why."""
+    return ServiceFailed(instance.name, instance.end_cause)
 
 
-def describe_trial_failure(instance: Instance) -> str:
-    """Return one sentence that says why an instance on trial has failed."""
+def explain_trial_failure(instance: Instance) -> Statement:
+    """Return why an instance on trial has failed."""
     if instance.status is AllocationStatus.COMPLETED:
-        return f"{instance} has ended, although it is to replace a service that runs"
+        return SuccessorCompleted(instance.name)
     if not instance.live:
-        return describe_failure(instance)
+        return explain_failure(instance)
     if instance.health == HealthState.UNHEALTHY:
-        return f"{instance} is unhealthy: {instance.health_detail}"
-    last_cause = (
-        f", most recently: {describe_cause(instance.cause, instance.detail)}" if instance.cause else ""
-    )
-    if instance.early_ends < NUMBERS.update_early_ends_max:
-        return f"{instance} has ended while it was monitored{last_cause}"
-    return f"{instance} has ended {instance.early_ends} times before it was up{last_cause}"
+        return FailingHealthCheck(instance.name, instance.health_detail)
+    end_count = instance.early_ends if instance.early_ends >= NUMBERS.update_early_ends_max else None
+    return EndedOnTrial(instance.name, end_count, instance.end_cause if instance.cause else None)
 
 
-def describe_update_progress(update: UpdateFacts) -> str:
+def explain_update_progress(update: UpdateFacts) -> Statement:
     """Return what an update is doing."""
     if (move := update.move) is not None:
-        origins = ", ".join(dict.fromkeys(machine.name for machine in move.origins.values()))
-        delay_note = f"; the volumes wait: {move.trouble}" if move.trouble else ""
-        if update.back:
-            return f"moving back to {origins}: {update.reason}{delay_note}"
-        return f"moving away from {origins}{delay_note}"
+        origins = tuple(dict.fromkeys(machine.name for machine in move.origins.values()))
+        return Moving(origins, update.back, update.reason if update.back else None, move.trouble)
     if update.back:
-        return f"going back to version {update.previous}: {update.reason}"
+        return GoingBack(update.previous, update.reason)
     if update.state is UpdateState.ROLLING:
-        return f"updating to version {update.number}"
-    return f"the update to version {update.number} is paused: {update.reason}"
+        return Updating(update.number)
+    return UpdatePaused(update.number, update.reason)
 
 
 def build_failure_reasons(facts: DeploymentFacts, instances: Iterable[Instance]) -> tuple[ReasonLine, ...]:
@@ -119,12 +141,24 @@ def build_deadline_reasons(facts: DeploymentFacts) -> tuple[ReasonLine, ...]:
             if not instance.ready
         )
     subject = "a bid" if facts.status is Status.PREPARING else "the commit"
-    fields = {"subject": subject, "check": "deadline", "message": f"{subject} was still missing"}
+    missing = "a bid" if facts.status is Status.PREPARING else "the reservation"
+    fields = {"subject": subject, "check": "deadline", "message": f"{missing} was still missing"}
     return (
         fill_reason_fields(
             fields
             | {"needed": _format_time_limit(allowed_s), "available": "none yet", "hint": MORE_TIME_HINT}
         ),
+    )
+
+
+def list_unready_services(facts: DeploymentFacts) -> tuple[UnreadyService, ...]:
+    """Return the services that a starting deployment still waits for, with their progress."""
+    if facts.status is not Status.PROVISIONING:
+        return ()
+    return tuple(
+        UnreadyService(instance.name, build_unready_reason(facts, instance, 0)["available"])
+        for instance in facts.active
+        if not instance.ready
     )
 
 
@@ -137,7 +171,7 @@ def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: 
     check = "deadline"
     if instance.status is AllocationStatus.PENDING:
         state = _describe_pending_state(instance)
-        message = f"{instance} had not started: {state}"
+        message = f"{instance.name} had not started: {state}"
         hint = f"{MORE_TIME_HINT}, or see what it waits for: {DMS} show {facts.id[:8]}"
         if is_start_blocked(instance.progress):
             state = "blocked"
@@ -145,17 +179,17 @@ def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: 
     elif instance.awaited_to_end:
         state = "still running"
         hint = f"see its log, or {MORE_TIME_HINT}"
-        message = f"{instance} had not completed, and others wait for it (ready_when: completed)"
+        message = f"{instance.name} had not completed, and others wait for it (ready_when: completed)"
     elif instance.health == HealthState.NONE:
         state = instance.progress or "not up"
         hint = f"see its log, or {MORE_TIME_HINT}"
-        message = f"{instance} had started, but was not up"
+        message = f"{instance.name} had started, but was not up"
         if instance.progress:
             message += f": {instance.progress}"
     else:
         check = "health"
         state = f"not healthy: {instance.health_detail or 'not checked yet'}"
-        message = f"{instance} had started, but was {state}"
+        message = f"{instance.name} had started, but was {state}"
         hint = f"see its log and its healthcheck, or {MORE_TIME_HINT}"
     return fill_reason_fields(
         {
@@ -180,26 +214,49 @@ def _describe_pending_state(instance: Instance) -> str:
     return "waiting for others"
 
 
-def describe_eviction(facts: DeploymentFacts, action: Evict) -> str:
-    """Return the timeline message about paused instances."""
-    text = f"{action.reason}: pausing {action.subject}"[:800]
-    if facts.job is not None:
-        return text
-    if not action.instances[0].bound_to_machine:
-        return f"{text}. It continues with its results there, or on another machine that has capacity"
-    return (
-        f"{text}. It waits for its machine, which keeps the containers' files; "
-        f"{DMS} deployments move {facts.id[:8]} starts it elsewhere without them"
+def find_displacement_cause(instance: Instance, interruption: Interruption | None = None) -> Cause | None:
+    """Return what has made an instance leave its machine, or None if the machine is not the reason."""
+    interruption = interruption or instance.interruption
+    if interruption is Interruption.SITE_OFFLINE:
+        return Cause.SITE_OFFLINE
+    if interruption in EVICTIONS or instance.machine.reclaimed:
+        return Cause.EVICTED
+    return Cause(instance.cause) if instance.cause in PLACE_LOST and not instance.live else None
+
+
+def build_pause_event(facts: DeploymentFacts, action: Evict) -> Statement:
+    """Return the event that instances are paused."""
+    first = action.instances[0]
+    continuation = Continuation.SAME_MACHINE if first.bound_to_machine else Continuation.ANYWHERE
+    return ServicesPaused(
+        list_service_names(action.instances),
+        list_machine_names(action.instances),
+        action.reason,
+        find_displacement_cause(first, action.interruption),
+        facts.id,
+        continuation if facts.job is None else None,
     )
 
 
-def describe_paused_job(instance: Instance) -> str:
+def build_retirement_event(action: Retire) -> Statement:
+    """Return the event that instances are retired."""
+    causes = (find_displacement_cause(instance, action.interruption) for instance in action.instances)
+    return ServicesRetired(
+        list_service_names(action.instances),
+        list_machine_names(action.instances),
+        action.reason,
+        next(filter(None, causes), None),
+        is_standby=action.instances[0].spare,
+    )
+
+
+def explain_paused_job(instance: Instance) -> Statement:
     """Return why a job that its provider will resume does not run."""
-    return f"{instance.name} is paused, and continues afterwards: {instance.pause_reason}"
+    return PausedUntilResumed(instance.name, instance.machine.name, instance.pause_reason)
 
 
-def describe_lost_files(facts: DeploymentFacts, action: Retire) -> str:
-    """Return a warning about kept containers that are removed although their version is unchanged, or ""."""
+def find_lost_files_warning(facts: DeploymentFacts, action: Retire) -> Statement | None:
+    """Return a warning about kept containers that are removed although their version is unchanged, or None."""
     losing = [
         instance
         for instance in action.instances
@@ -210,5 +267,5 @@ def describe_lost_files(facts: DeploymentFacts, action: Retire) -> str:
         and desired.spec.workload.keep_container
     ]
     if not losing or facts.job is not None:
-        return ""
-    return f"{format_instance_names(losing)[:800]}: files outside of volumes do not follow into the next container"
+        return None
+    return ContainerFilesLost(list_service_names(losing))

@@ -11,6 +11,7 @@ from datetime import datetime
 from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments import models
 from deployments.access.open.publishing import sync_publications
 from deployments.engine import plan
@@ -28,26 +29,10 @@ from deployments.placement.bids.services.rounds import mark_round_decided
 from deployments.rules.events import EventKind, News
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record_timeline_event
-
-# The timeline text for each state that an update reaches.
-UPDATE_EVENT_TEXTS = {
-    UpdateState.ROLLING: "the update to version {number} goes on",
-    UpdateState.PAUSED: "the update to version {number} waits for promote",
-    UpdateState.HALTED: "the update to version {number} is paused",
-    UpdateState.UNDOING: "version {number} has failed, going back to version {previous}",
-    UpdateState.CANCELLING: "version {number} is cancelled, going back to version {previous}",
-    UpdateState.DONE: "version {number} is up",
-    UpdateState.UNDONE: "back at version {previous}",
-    UpdateState.CANCELLED: "back at version {previous}",
-    UpdateState.SUPERSEDED: "version {number} is superseded",
-}
-MOVE_EVENT_TEXTS = {
-    UpdateState.UNDOING: "the move has failed, going back",
-    UpdateState.CANCELLING: "the move is cancelled, going back",
-    UpdateState.DONE: "the move is done",
-    UpdateState.UNDONE: "it stays where it was",
-    UpdateState.CANCELLED: "the move has ended",
-}
+from deployments.statements.moves import MoveStateChanged, MovingOnNotice
+from deployments.statements.placement import AskingOtherMachines
+from deployments.statements.updates import UpdateStateChanged
+from node.models import Node
 
 
 def load_update_facts(deployment: Deployment) -> UpdateFacts | None:
@@ -68,7 +53,7 @@ def load_update_facts(deployment: Deployment) -> UpdateFacts | None:
         anywhere=row.anywhere,
         patience_s=row.patience_s,
         changed_at=row.changed_at,
-        reason=row.reason,
+        reason=row.reason_statement,
         move=moves.load_move_facts(deployment, row) if row.origins else None,
     )
 
@@ -101,8 +86,9 @@ def start_notice_move(deployment: Deployment, action: plan.StartMove, now: datet
     )
     start_update(deployment, move, now)
     moves.check_volumes_movable(deployment, move)
-    text = f"moving {action.subject}: {action.reason}"[:1000]
-    record_timeline_event(deployment, EventKind.UPDATE, text, news=News.EVICTED)
+    origins = tuple(sorted({machine.name for machine in action.origins.values()}))
+    event = MovingOnNotice(tuple(action.origins), origins, action.reason)
+    record_timeline_event(deployment, EventKind.UPDATE, event, news=News.EVICTED)
 
 
 def apply_copy_action(deployment: Deployment, action: plan.CopyVolumes | plan.FinishVolumeCopy) -> None:
@@ -123,10 +109,10 @@ def _select_active_update(deployment: Deployment) -> QuerySet[models.Update]:
     return deployment.updates.filter(pk=deployment.update_id)
 
 
-def widen_placement(deployment: Deployment, reason: str, now: datetime) -> None:
+def widen_placement(deployment: Deployment, reason: Statement, now: datetime) -> None:
     """Let the update request bids from other machines."""
     _select_active_update(deployment).update(anywhere=True, changed_at=now)
-    record_timeline_event(deployment, EventKind.UPDATE, f"{reason}: asking other machines")
+    record_timeline_event(deployment, EventKind.UPDATE, AskingOtherMachines(reason))
 
 
 def set_update_state(
@@ -134,8 +120,9 @@ def set_update_state(
 ) -> None:
     """Change the active update's state. A rollback restores the previous version; a final state ends the update."""
     row, state = _load_active_update(deployment), action.state
-    reason_suffix = "" if action.reason in ("", row.reason) else f": {action.reason}"
-    row.state, row.reason, row.changed_at = state, action.reason, now
+    new_reason = None if action.reason == row.reason_statement else action.reason
+    row.state, row.changed_at = state, now
+    row.set_reason(action.reason)
     if action.lines or action.failed:
         row.reasons = list(action.lines)
         row.failed_id = action.failed.key if action.failed else None
@@ -153,13 +140,19 @@ def set_update_state(
         if state is not UpdateState.SUPERSEDED:
             sync_publications(deployment)
     only_moves = row.version_id == row.previous_id
-    template = MOVE_EVENT_TEXTS[state] if only_moves else UPDATE_EVENT_TEXTS[state]
-    text = template.format(number=row.version.number, previous=row.previous.number) + reason_suffix
+    event: Statement
+    if only_moves:
+        origins = (
+            Node.objects.filter(pk__in=row.origins.values()).order_by("name").values_list("name", flat=True)
+        )
+        event = MoveStateChanged(state, tuple(origins), new_reason)
+    else:
+        event = UpdateStateChanged(state, row.version.number, row.previous.number, new_reason)
     failed = not only_moves and state in (UpdateState.UNDOING, UpdateState.HALTED)
     record_timeline_event(
         deployment,
         EventKind.UPDATE,
-        text[:1000],
+        event,
         actor=actor,
         news=News.UPDATE if failed else None,
         state=state,

@@ -32,9 +32,13 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import ROLLBACK_STATES, Desired, UpdateState
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.moves import MoveRequested
+from deployments.statements.requests import AskedForBy
+from deployments.statements.updates import Promoted, VersionApplied
 from deployments.storage.volume.homes import format_volume_label, locate_volume_homes
 from deployments.submission.services import resolve_deadline_s
 from node.models import Node
+from node.pages.rules.states import get_state_label
 from node.peers.selectors.machines import is_node_at_site
 
 
@@ -63,15 +67,15 @@ def start_version_change(
         previous_id, base_round = current_update.previous_id, current_update.round
         # An update that is rolling back ends as undone or cancelled, so that the history still shows why.
         ending = ROLLBACK_STATES.get(UpdateState(current_update.state), UpdateState.SUPERSEDED)
-        active_update.set_update_state(deployment, UpdateAction(current_update.reason, ending), now)
+        active_update.set_update_state(deployment, UpdateAction(current_update.reason_statement, ending), now)
     if load_version_ensemble(version.pk).autoscaled:
         # Keep the placed replicas until the autoscaler changes the count. An unplaced one would fail the update.
         deployment.copies = count_placed_replicas(deployment)
     if not resume:
         discard_results_for_start(_list_changed_jobs(deployment, version))
     active_update.set_desired_version(deployment, version, now)
-    text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
-    record_timeline_event(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
+    event = VersionApplied(name, version.number, version.note)
+    record_timeline_event(deployment, EventKind.UPDATE, event, actor=version.author, version=version.number)
     ended = deployment.status in states.TERMINAL
     if (
         not ended
@@ -173,11 +177,11 @@ def require_volumes_follow(deployment: Deployment, ensemble: Ensemble) -> None:
         if left_behind and not is_node_lost(deployment, row.node):
             raise Refusal(
                 "volumes_left_behind",
-                f"{row.name} gets another ensemble node and another peer at once, so it would begin without "
+                f"{row.name} gets another group and another peer at once, so it would begin without "
                 f"{', '.join(sorted(left_behind))}",
                 status=409,
                 hint=f"first take the volumes there: {DMS} deployments move {deployment.pk[:8]} --to {node.peer}; "
-                f"or first apply the node {node.name} without its peer",
+                f"or first apply the group {node.name} without its peer",
             )
 
 
@@ -223,9 +227,8 @@ def start_requested_move(
     )
     active_update.set_desired_version(deployment, version, now)
     active_update.start_update(deployment, move, now)
-    record_timeline_event(
-        deployment, EventKind.UPDATE, f"{mover.name} moves {', '.join(origins)}"[:1000], actor=mover.did
-    )
+    event = MoveRequested(mover.name, tuple(origins), tuple(sorted({node.name for node in origins.values()})))
+    record_timeline_event(deployment, EventKind.UPDATE, event, actor=mover.did)
     _broadcast_and_advance(deployment)
 
 
@@ -239,7 +242,7 @@ def require_movable(deployment: Deployment) -> None:
             "update_under_way", f"an update of {deployment.name} is under way", status=409, hint=hint
         )
     if not deployment.launched:
-        text = f"{deployment.name} is {deployment.status}: only what runs can move"
+        text = f"{deployment.name} is {get_state_label(deployment.status).lower()}: only what runs can move"
         hint = f"{DMS} start {short} starts it; {DMS} volumes copy copies a volume alone"
         raise Refusal("deployment_not_running", text, status=409, hint=hint)
 
@@ -273,9 +276,7 @@ def promote_update(deployment: Deployment, *, actor: str, name: str, now: dateti
             hint=f"apply another version, or go back: {DMS} deployments cancel {deployment.pk[:8]}",
         )
     deployment.updates.filter(pk=update.pk).update(canary=0)
-    active_update.set_update_state(
-        deployment, UpdateAction(f"promoted by {name}", UpdateState.ROLLING), now, actor
-    )
+    active_update.set_update_state(deployment, UpdateAction(Promoted(name), UpdateState.ROLLING), now, actor)
     _broadcast_and_advance(deployment)
 
 
@@ -283,7 +284,7 @@ def cancel_update(deployment: Deployment, *, actor: str, name: str, now: datetim
     """Roll back to the version before the update. Do nothing if it is already rolling back."""
     if _get_active_update(deployment).state not in ROLLBACK_STATES:
         active_update.set_update_state(
-            deployment, UpdateAction(f"asked for by {name}", UpdateState.CANCELLING), now, actor
+            deployment, UpdateAction(AskedForBy(name), UpdateState.CANCELLING), now, actor
         )
         _broadcast_and_advance(deployment)
 

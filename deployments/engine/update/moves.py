@@ -20,6 +20,13 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.moves import (
+    CopyingVolume,
+    OlderVolumeCopyStays,
+    VolumeCopyKept,
+    VolumeCopyNotDeleted,
+    VolumeMoved,
+)
 from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
 from deployments.storage.transfer.services import (
     COPY_SINCE,
@@ -31,7 +38,6 @@ from deployments.storage.transfer.services import (
 )
 from deployments.storage.volume.homes import format_volume_label
 from deployments.storage.volume.removal import delete_volume
-from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Peer, Volume
 from node.peers.selectors.machines import map_peer_signing_keys
 
@@ -171,11 +177,8 @@ def start_volume_transfers(deployment: Deployment, update: models.Update) -> Non
         for volume, node in wanted:
             if (volume.pk, node.pk) not in transfers:
                 start_transfer(volume, node, update=update, replace=rolling_back)
-                text = (
-                    f"copying the volume {format_volume_label(volume)} "
-                    f"({format_byte_size(volume.used_bytes)}) to {node.name}"
-                )
-                record_timeline_event(deployment, EventKind.UPDATE, text)
+                event = CopyingVolume(format_volume_label(volume), volume.used_bytes, node.name)
+                record_timeline_event(deployment, EventKind.UPDATE, event)
 
 
 def check_volumes_movable(deployment: Deployment, update: models.Update) -> bool:
@@ -230,33 +233,26 @@ def delete_surplus_volumes(deployment: Deployment, update: models.Update) -> Non
             continue
         try:
             if not arrived and (source.missing_at or is_node_lost(deployment, source.node)):
-                text = f"the volume {format_volume_label(source)} on {source.node.name} is out of reach"
-                record_timeline_event(
-                    deployment, EventKind.NOTICE, f"{text}, so its copy stays on {transfer.target.name}"
-                )
+                kept = VolumeCopyKept(format_volume_label(source), source.node.name, transfer.target.name)
+                record_timeline_event(deployment, EventKind.NOTICE, kept)
             elif not arrived:
                 delete_volume(copy)
             elif update.state == UpdateState.DONE:
                 reassign_backups(source, copy)
                 delete_transfer_source(transfer)
-                sizes = (
-                    f"{format_byte_size(transfer.sent_bytes)} sent, "
-                    f"{format_byte_size(transfer.final_bytes)} in the pause"
+                moved = VolumeMoved(
+                    format_volume_label(copy), transfer.target.name, transfer.sent_bytes, transfer.final_bytes
                 )
-                record_timeline_event(
-                    deployment,
-                    EventKind.UPDATE,
-                    f"the volume {format_volume_label(copy)} is on {transfer.target.name}: {sizes}",
-                )
+                record_timeline_event(deployment, EventKind.UPDATE, moved)
             else:
                 record_timeline_event(
                     deployment,
                     EventKind.NOTICE,
-                    f"an older copy of the volume {format_volume_label(source)} stays on {source.node.name}",
+                    OlderVolumeCopyStays(format_volume_label(source), source.node.name),
                 )
         except Refusal as refusal:
             record_timeline_event(
                 deployment,
                 EventKind.NOTICE,
-                f"another copy of the volume {format_volume_label(source)} stays: {refusal.detail}",
+                VolumeCopyNotDeleted(format_volume_label(source), refusal.detail),
             )

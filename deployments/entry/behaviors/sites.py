@@ -22,6 +22,7 @@ from deployments.remote.services.leases import load_part_lease
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.received_requests import SEND_BIDS_TASK, respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
+from deployments.statements.requests import EndedByManagingSite
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call, behavior
 from node.logger.rules.spans import set_span_attributes
@@ -143,7 +144,7 @@ def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobStat
     """End a committed or running job: stop its allocations and free their resources."""
     with transaction.atomic():
         deployment, _ = jobs.get_job(call.invoker, request.ensemble_id, request.epoch, lock=True)
-        request_job_stop(deployment, f"ended by {call.invoker}")
+        request_job_stop(deployment, EndedByManagingSite(str(call.invoker)))
     return _build_job_state(deployment)
 
 

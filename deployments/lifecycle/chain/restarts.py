@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
 from deployments.lifecycle.chain.selectors import ChainedWork
 from deployments.lifecycle.chain.waits import are_results_gone, build_never_met_refusal, reopen_wait
 from deployments.models import Array, Deployment, Wait
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_timeline_event
@@ -42,9 +42,7 @@ def renew_deployment_waits(deployment: Deployment, ensemble: Ensemble, *, partly
         return
     for wait, predecessor in outdated:
         reopen_wait(deployment, wait, predecessor)
-    deployment.allocations.update(
-        desired=Desired.RETIRE, **build_reason_columns(WaitsAgain(), "desired_reason")
-    )
+    deployment.allocations.update(desired=Desired.RETIRE, **build_desired_reason_columns(WaitsAgain()))
     deployment.awaits = True
     deployment.save(update_fields=["awaits"])
 

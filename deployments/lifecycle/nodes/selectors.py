@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Deployment, Part
 from deployments.models.allocation import AWAITS_RESUME
-from deployments.remote.rules.offline import Absence, describe_wait
+from deployments.remote.rules.offline import Absence, explain_wait
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.hosts.selectors import get_leader_node
@@ -34,7 +34,7 @@ class OfflineWork:
 
     def describe(self) -> str:
         """Return for which machine it waits."""
-        return describe_wait(self.instance.node.name, self.absence, timezone.now())
+        return str(explain_wait(self.instance.node.name, self.absence, timezone.now()))
 
 
 def find_offline_time(node: Node) -> datetime | None:

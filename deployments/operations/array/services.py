@@ -37,6 +37,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.arrays import ArrayCancelled, ArrayStoringTasks
+from deployments.statements.requests import StoppedWithArray
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.submission.references import resolve_name_owners
@@ -182,7 +183,7 @@ def cancel_array(array: Array, *, by: Identity) -> Array:
     array.set_reason(ArrayCancelled(str(by)))
     array.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
     for row in Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED):
-        request_deployment_stop(row, f"its array was cancelled by {by}", actor=by.did)
+        request_deployment_stop(row, StoppedWithArray(str(by)), actor=by.did)
     return save_and_wake_array(array)
 
 

@@ -22,6 +22,7 @@ from deployments.rules import states
 from deployments.rules.states import TASK_IN_PROGRESS, TaskState
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.arrays import TaskMachineLost
+from deployments.statements.requests import TryWrittenOff
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import Node, Peer
 from node.workers.selectors import find_silence_start
@@ -168,7 +169,7 @@ def _apply_verdict(
         task.set_reason(TaskMachineLost(task_try.lost))
         task.exit_code = None
         if deployment.status not in states.TERMINAL:
-            request_deployment_stop(deployment, f"{task.reason}: this try no longer counts")
+            request_deployment_stop(deployment, TryWrittenOff(task_try.lost))
     elif verdict is TryVerdict.UNPLACED:
         # The next task would fare no better, so the array pauses. A try that never ran has nothing to keep.
         if not array.stopping:

@@ -10,6 +10,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.caller import get_caller_identity
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.models import Version
 from deployments.operations.change.rules.version_status import Standing
 from deployments.operations.change.selectors import (
@@ -35,12 +36,14 @@ class UpdateSerializer(serializers.Serializer[Any]):
         help_text="The rolling update pauses after this many replicas; 0: never."
     )
     reason = serializers.CharField(help_text="Why it waits, or goes back.")
+    reason_code = serializers.CharField(allow_null=True, help_text=REASON_CODE_HELP)
+    reason_fields = serializers.JSONField(allow_null=True, help_text=REASON_FIELDS_HELP)
     reasons = serializers.JSONField(help_text="Each failed check with its numbers.")
     failed = serializers.CharField(help_text="The instance that did not get ready, whose log may tell why.")
     created_at = serializers.DateTimeField()
     changed_at = serializers.DateTimeField()
 
-    shapes: ClassVar = {"reasons": list[Reason]}
+    shapes: ClassVar = {"reasons": list[Reason], "reason_fields": dict[str, Any]}
 
 
 class VersionSerializer(serializers.Serializer[Any]):

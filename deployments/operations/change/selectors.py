@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db.models import F, QuerySet
@@ -54,6 +54,8 @@ class Course:
     moves: list[str]  # the ensemble nodes that go to another machine
     canary: int
     reason: str
+    reason_code: str | None
+    reason_fields: dict[str, Any] | None
     reasons: list[Shaped[Reason]]
     failed: str
     created_at: datetime
@@ -137,6 +139,8 @@ def _summarize_update(row: Update) -> Course:
         moves=sorted(row.origins),
         canary=row.canary,
         reason=row.reason,
+        reason_code=row.reason_code,
+        reason_fields=row.reason_fields,
         reasons=row.reasons,
         failed=row.failed.instance_id if row.failed else "",
         created_at=row.created_at,

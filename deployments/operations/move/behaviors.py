@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
-from deployments.messages import AGREED_HELP, DeploymentRequest
+from deployments.messages import AGREED_HELP, REASON_CODE_HELP, REASON_FIELDS_HELP, DeploymentRequest
 from deployments.operations.change.discarded_files import (
     describe_discarded_files,
     list_own_files,
@@ -80,6 +81,8 @@ class MoveState(Message):
 
     state: str = Field(alias="State", description="That of an update; empty if it was never moved.")
     reason: str = Field(alias="Reason", description="Why it waits, or has gone back.")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
     failed: str = Field(alias="Failed", description="The instance that did not get ready.")
     total_bytes: int = Field(alias="TotalBytes")
     sent_bytes: int = Field(alias="SentBytes")
@@ -153,6 +156,8 @@ def deployment_move_state(call: Call, request: DeploymentRequest) -> MoveState:
     return MoveState(
         state=move.state,
         reason=move.reason,
+        reason_code=move.reason_code,
+        reason_fields=move.reason_fields,
         failed=move.failed.instance_id if move.failed else "",
         total_bytes=sum(transfer.total_bytes for transfer in transfers),
         sent_bytes=sum(transfer.sent_bytes for transfer in transfers),

@@ -30,13 +30,13 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.lifecycle.version.services import create_next_version
 from deployments.models import Allocation, Deployment, Version
 from deployments.operations.change.services import lock_existing_deployment
-from deployments.remote.rules.offline import describe_abandonment
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, UpdateState
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.absences import MayRunTwice
 from deployments.statements.availability import MoveAfterReached, OfflineMachineLeft
 from deployments.submission import gate
 from node.models import Node
@@ -132,7 +132,7 @@ def leave_machines(
     else:
         deployment.updates.filter(pk=deployment.update_id).update(from_copy=True)
     for job in jobs:
-        reason = describe_abandonment(job.node.name)
+        reason = str(MayRunTwice(job.node.name))
         abandon_instances(Allocation.objects.filter(pk=job.pk), reason, now)
         record_timeline_event(
             deployment,

@@ -158,8 +158,9 @@ def _set_replica_count(
             gate.require_admission(work, now)
         set_replica_counts(deployment, counts, now)
         # A reason that comes from now on says that these copies have no place.
-        deployment.reason, deployment.reasons = "", []
-        deployment.save(update_fields=["reason", "reasons"])
+        deployment.reasons = []
+        deployment.set_reason(None)
+        deployment.save(update_fields=["reason", "reason_code", "reason_fields", "reasons"])
         event = ReplicasChanged(service, before, after, reason)
         record_timeline_event(deployment, EventKind.SCALE, event, service=service, copies=after)
         broadcast_deployment_change(deployment)

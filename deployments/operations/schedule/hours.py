@@ -22,6 +22,7 @@ from deployments.rules import states
 from deployments.rules.states import RunState, UpdateState
 from deployments.services.sleep import set_off_hours
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import OutsideHours
 from deployments.statements.schedule_runs import NameTakenByNewerDeployment
 from node.periodic.hours import WeeklyHours
 
@@ -61,9 +62,7 @@ def _stop_outside_hours(schedule: Schedule, service: Deployment, now: datetime) 
         updating or service.running_at is None or now < service.running_at + TRIAL
     ):
         return False
-    request_deployment_stop(
-        service, "it is outside its hours, and starts again when they begin", actor=schedule.owner.did
-    )
+    request_deployment_stop(service, OutsideHours(), actor=schedule.owner.did)
     set_off_hours(service, now)
     return True
 

@@ -28,6 +28,7 @@ from deployments.rules.states import RunState
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.model import IfRunning
 from deployments.spec.ensemble.parts import add_default_environment
+from deployments.statements.requests import ReplacedByNextRun
 from deployments.statements.schedule_runs import RunSuperseded
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile
@@ -77,7 +78,7 @@ def create_schedule_runs(
     if schedule.if_running == IfRunning.REPLACE and any(due.state is RunState.WAITING for due in due_runs):
         list_waiting_runs(schedule).update(state=RunState.SKIPPED, **build_reason_columns(RunSuperseded()))
         for old in list_unfinished_runs(schedule):
-            request_deployment_stop(old, "the next run of its schedule replaces it", actor=schedule.owner.did)
+            request_deployment_stop(old, ReplacedByNextRun(), actor=schedule.owner.did)
     return ScheduleRun.objects.bulk_create(
         ScheduleRun(
             schedule=schedule,

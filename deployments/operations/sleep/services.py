@@ -34,6 +34,7 @@ from deployments.services.timeline import (
     record_timeline_event,
 )
 from deployments.statements.demand import SleepAnnounced
+from deployments.statements.requests import AsleepAfterBackup, FellAsleep
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_cause_resolved, notify_person
 from node.pages.rules.formats import format_time_span
@@ -93,7 +94,7 @@ def sleep_if_due(snapshot: Deployment, now: datetime) -> None:
         if deployment.copies:  # it wakes with its fewest
             set_replica_counts(deployment, None, now)
             advance_without_bids(deployment)
-        request_deployment_stop(deployment, f"it sleeps, because it was idle for {format_time_span(after_s)}")
+        request_deployment_stop(deployment, FellAsleep(after_s))
         mark_asleep(deployment, now)
 
 
@@ -105,7 +106,7 @@ def resume_sleep(deployment_id: str, *, unused_since: datetime) -> bool:
             return False
         if any(used_at > unused_since for used_at in load_last_uses([deployment_id]).values()):
             return False
-        request_deployment_stop(deployment, "it sleeps again after a backup")
+        request_deployment_stop(deployment, AsleepAfterBackup())
         mark_asleep(deployment, timezone.now())
     return True
 

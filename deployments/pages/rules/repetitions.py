@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Final, Protocol, TypeVar
 
+from capabilities.rules.statements import Statement
 from deployments.rules.events import EventKind
-
-_SUMMARY: Final = re.compile(
-    "1 allocation started|starting 1 allocation|all allocations have completed|everything is (up|stopped)"
+from deployments.statements.attempts import AttemptFailed
+from deployments.statements.failures import EndCause, ServiceFailed
+from deployments.statements.lists import split_reasons
+from deployments.statements.status import (
+    EverythingFinished,
+    EverythingStarted,
+    EverythingStopped,
+    EverythingUp,
+    Starting,
+    Stopping,
 )
 
+# Changes of the status that only sum up what the services have done.
+_SUMMARIES: Final = (EverythingStarted, Starting, EverythingUp, EverythingFinished, EverythingStopped)
 
-class WordedEvent(Protocol):
+
+class TimelineEvent(Protocol):
     """The fields of an event that this module reads."""
 
     @property
@@ -21,33 +31,49 @@ class WordedEvent(Protocol):
         """One of `EventKind`."""
 
     @property
-    def text(self) -> str:
-        """The line of the timeline."""
+    def statement(self) -> Statement:
+        """The event with its typed fields."""
 
 
-Event = TypeVar("Event", bound=WordedEvent)
+Event = TypeVar("Event", bound=TimelineEvent)
 
 
 def drop_repeated_events(events: Iterable[Event], *, has_one_allocation: bool) -> list[Event]:
     """Return the events, oldest first, without the changes of the status that add nothing to their causes."""
     kept: list[Event] = []
     cause_kinds: set[str] = set()  # what has happened since the last change of the status
-    seen_texts: set[str] = set()
+    seen_facts: set[Statement] = set()
     for event in events:
-        text = event.text.removeprefix("stopping: ")
+        statement = event.statement
+        facts = list_stated_facts(statement)
         if event.kind == EventKind.START:
-            seen_texts.clear()
+            seen_facts.clear()
         if event.kind != EventKind.STATUS:
             kept.append(event)
             cause_kinds.add(event.kind)
-            seen_texts.add(text)
+            seen_facts |= facts
             continue
-        repeats_text = text in seen_texts or seen_texts.issuperset(text.split("; "))
-        repeats_request = text == "shutting down" and EventKind.SHUTDOWN in cause_kinds
-        sums_up_one = has_one_allocation and EventKind.ALLOCATION in cause_kinds and _SUMMARY.fullmatch(text)
-        if not (repeats_request or sums_up_one or repeats_text):
+        repeats_request = statement == Stopping() and EventKind.SHUTDOWN in cause_kinds
+        sums_up_one = has_one_allocation and EventKind.ALLOCATION in cause_kinds and _is_summary(statement)
+        if not (repeats_request or sums_up_one or facts <= seen_facts):
             kept.append(event)
-        if text != event.text:  # the final status gives the reason for stopping again
-            seen_texts.add(text)
+        if isinstance(statement, Stopping) and statement.failure:  # the final status gives that failure again
+            seen_facts |= facts
         cause_kinds.clear()
     return kept
+
+
+def _is_summary(statement: Statement) -> bool:
+    return isinstance(statement, _SUMMARIES) and statement != Starting(is_again=True)
+
+
+def list_stated_facts(statement: Statement) -> set[Statement]:
+    """Return what an event says, in a form that is the same for a service's event and for a change of the status."""
+    if isinstance(statement, Stopping) and statement.failure:
+        statement = statement.failure
+    return {
+        ServiceFailed(fact.service, EndCause(fact.end.cause))
+        if isinstance(fact, AttemptFailed | ServiceFailed)
+        else fact
+        for fact in split_reasons(statement)
+    }

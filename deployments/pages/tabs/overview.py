@@ -16,6 +16,7 @@ from deployments.lifecycle.version.selectors import find_readable_ensemble, load
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
 from deployments.pages.rules.load import WINDOW_S, ReplicaReading, ServiceLoad, compute_service_load
+from deployments.pages.rules.repetitions import list_stated_facts
 from deployments.placement.price.services import load_hourly_prices
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -163,7 +164,7 @@ def list_recent_activity(page: DeploymentPage) -> list[ActivityLine]:
         for event in reversed(page.distinct_events)
         if event.kind not in INNER and not ("from" in event.data and event.data.get("to") in LAUNCH)
     ]
-    deduplicated = [next(same) for _, same in groupby(relevant, key=lambda event: event.text)]
+    deduplicated = [next(same) for _, same in groupby(relevant, key=lambda event: event.statement)]
     return [
         ActivityLine(event, _choose_text(event, page), *_choose_icon_and_colour(event))
         for event in deduplicated[:ACTIVITY_SHOWN]
@@ -172,7 +173,8 @@ def list_recent_activity(page: DeploymentPage) -> list[ActivityLine]:
 
 def _choose_text(event: DeploymentEvent, page: DeploymentPage) -> str:
     """Shorten the failure that the banner on the same tab explains."""
-    if page.deployment.status == states.FAILED and event.text == page.deployment.reason:
+    failure = page.deployment.reason_statement if page.deployment.status == states.FAILED else None
+    if failure and list_stated_facts(event.statement) == list_stated_facts(failure):
         return "ended with the error above"
     return event.text
 

@@ -19,7 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.access.subnet.home_routers import list_home_router_warnings
-from deployments.billing.cost.rules.tariff import describe_storage_price
+from deployments.billing.cost.rules.tariff import find_storage_price
 from deployments.billing.cost.services.budgets import require_budget
 from deployments.billing.cost.services.coverage import ContractProviders, require_usable_contracts
 from deployments.lifecycle.allocation.rules.results import choose_remote_resume, describe_older_provider
@@ -575,7 +575,7 @@ def _list_home_router_warnings(won_terms: Mapping[Node, BidTerms]) -> list[Probl
 def _list_storage_warnings(providers: Mapping[str, Node], priced: Sequence[PricedBid]) -> list[Problem]:
     won = (bid for bid in priced if bid.node.site and providers.get(bid.ensemble_node) == bid.node)
     nodes_by_warning = {
-        describe_storage_price(bid.terms.rates, bid.node.name): bid.ensemble_node for bid in won
+        str(find_storage_price(bid.terms.rates, bid.node.name) or ""): bid.ensemble_node for bid in won
     }
     return [Problem(f"nodes.{name}", 0, 0, text) for text, name in nodes_by_warning.items() if text]
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pydantic import Field
 
 from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team, resolve_identity
 from capabilities.rules.product import DMS
+from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.placement.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
 from deployments.placement.queue.selectors import list_visible_queue, list_visible_queue_groups
 from deployments.placement.queue.services.fairness import set_queue_weight
@@ -25,6 +28,9 @@ class QueueEntry(Message):
     owner: str = Field("", alias="Owner")
     team: str = Field("", alias="Team")
     reason: str = Field("", alias="Reason", description="The resource or the turn for which it waits.")
+    reason_code: str | None = Field(None, alias="ReasonCode", description=REASON_CODE_HELP)
+    reason_fields: dict[str, Any] | None = Field(None, alias="ReasonFields", description=REASON_FIELDS_HELP)
+    needs: str = Field("", alias="Needs", description="The needed resources, and how much is free.")
 
 
 class QueueGroupLine(Message):
@@ -73,6 +79,9 @@ def queue_list(call: Call, request: Empty) -> QueueListResponse:
                 "owner": str(row.owner),
                 "team": str(row.team or ""),
                 "reason": row.reason,
+                "reason_code": row.reason_code,
+                "reason_fields": row.reason_fields,
+                "needs": entry.needs,
             }
             if row
             else {}

@@ -18,8 +18,8 @@ from deployments.placement.queue.services.fairness import (
     sum_site_capacity,
 )
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
-from deployments.rules.reasons import QUEUED_PREFIX
 from deployments.selectors import build_queued_filter, visible_to
+from deployments.statements.queue import Queued
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,8 @@ class VisibleQueueEntry:
     @property
     def needs(self) -> str:
         """The resource or the turn for which it waits."""
-        return self.deployment.reason.removeprefix(QUEUED_PREFIX) if self.deployment else ""
+        reason = self.deployment.reason_statement if self.deployment else None
+        return reason.describe_needs() if isinstance(reason, Queued) else str(reason or "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,17 @@ class GroupShare:
 def list_visible_queue(identity: Identity) -> list[VisibleQueueEntry]:
     """Return everybody in the queue, in the order of turns."""
     waiting = Deployment.objects.filter(build_queued_filter())
-    fields = ("name", "status", "reason", "queued_at", "orchestrator", "owner", "team")
+    fields = (
+        "name",
+        "status",
+        "reason",
+        "reason_code",
+        "reason_fields",
+        "queued_at",
+        "orchestrator",
+        "owner",
+        "team",
+    )
     rows = list(
         waiting.select_related("owner", "team__organisation").only(
             *fields, "team__name", "team__organisation"

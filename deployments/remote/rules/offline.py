@@ -11,8 +11,9 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from capabilities.config.numbers import NUMBERS
-from node.pages.rules.formats import format_time_span
-from node.pages.rules.local_time import format_local_time
+from capabilities.rules.statements import Statement
+from deployments.statements.absences import OfflineBudgetUsed, OfflineLimitReached, WaitingForMachine
+from node.pages.rules.local_time import is_today
 
 OFFLINE_SINCE: Final = "0.5.0"
 
@@ -27,14 +28,14 @@ def merge_offline_limits(limits_s: Iterable[float | None]) -> float | None:
     return max(filter(None, limits_s), default=None)
 
 
-def find_pause_reason(silent_s: float, limit_s: float | None, budget_s: float | None) -> str:
-    """Return why a job may not continue after this silence of its site, or ""."""
+def find_pause_reason(silent_s: float, limit_s: float | None, budget_s: float | None) -> Statement | None:
+    """Return why a job may not continue after this silence of its site, or None."""
     limit_s = resolve_offline_limit_s(limit_s)
     if silent_s > limit_s:
-        return f"its site was offline for more than {format_time_span(limit_s)}"
+        return OfflineLimitReached(limit_s)
     if budget_s is not None and silent_s > max(budget_s, NUMBERS.job_away_s):
-        return "it used up its share of the budget while its site was offline"
-    return ""
+        return OfflineBudgetUsed()
+    return None
 
 
 class Absence(NamedTuple):
@@ -49,11 +50,6 @@ class Absence(NamedTuple):
         return "offline" if self.is_announced else "unreachable"
 
 
-def describe_wait(machine: str, absence: Absence, now: datetime) -> str:
+def explain_wait(machine: str, absence: Absence, now: datetime) -> Statement:
     """Return what lists, pages and refusals say about work on a machine that does not answer."""
-    return f"waiting for {machine}, {absence.word} since {format_local_time(absence.since, now)}"
-
-
-def describe_abandonment(machine: str) -> str:
-    """Return what it means that a job continues without waiting for its machine."""
-    return f"it continues from the last copy of its results, and may run twice until {machine} is reached"
+    return WaitingForMachine(machine, absence.since, absence.is_announced, not is_today(absence.since, now))

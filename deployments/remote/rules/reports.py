@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
-from typing import Final, TypedDict
+from typing import Any, Final, TypedDict
 
+from capabilities.rules.statements import PlainText, Statement
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import NoticeDocument, parse_notice_documents
 from deployments.rules.progress import ProgressKind
+from deployments.rules.received_statements import load_received_statement
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
 
 MAX_LENGTHS: Final = {
@@ -110,6 +112,8 @@ class InstanceDocument(TypedDict, total=False):
     round: int
     wanted: bool
     given_back: str
+    stop_reason_code: str
+    stop_reason_fields: dict[str, Any]
     paused: bool
     interruption: str
     ports: list[int]
@@ -129,6 +133,7 @@ class RemoteInstanceReport:
     node_lost: bool = False
     wanted: bool = False  # the provider has no wish to stop it
     given_back: str = ""  # why the provider has retired or paused it
+    stop_reason: Statement | None = None  # why the provider has stopped it; releases before 0.6 send none
     paused: bool = False  # it may start again in its container
     interruption: Interruption | None = None
     ports: tuple[int, ...] = ()
@@ -179,6 +184,7 @@ class RemoteInstanceReport:
             node_lost=body.get("node_lost") is True,
             wanted=body.get("wanted") is True,
             given_back=read_text("given_back"),
+            stop_reason=_parse_stop_reason(body),
             paused=body.get("paused") is True,
             interruption=next((kind for kind in Interruption if kind == body.get("interruption")), None),
             ports=tuple(map(_parse_count, ports)) if isinstance(ports, list) else (),
@@ -210,11 +216,22 @@ class RemoteInstanceReport:
             }
         if self.observed.timeline_statements is None:
             del body["notice_statements"]
+        if self.stop_reason:
+            body |= {
+                "stop_reason_code": self.stop_reason.code,
+                "stop_reason_fields": self.stop_reason.dump()["fields"],
+            }
         if self.paused:
             body["paused"] = True
         if self.interruption:
             body["interruption"] = self.interruption.value
         return body
+
+
+def _parse_stop_reason(body: Mapping[str, object]) -> Statement | None:
+    """Return the reason of a stop if its code is known. Otherwise only the texts of the report count."""
+    reason = load_received_statement(body.get("stop_reason_code"), body.get("stop_reason_fields"), "")
+    return None if isinstance(reason, PlainText) else reason
 
 
 def _parse_count(value: object) -> int:

@@ -9,6 +9,7 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from capabilities.selectors import get_site_context
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.bids.services.bid_terms import resolve_public_hosts
@@ -106,10 +107,10 @@ def list_leased_instances(job_id: str | OuterRef) -> QuerySet[Allocation]:
     return rows.exclude(status__in=states.ALLOCATION_TERMINAL)
 
 
-def request_job_stop(deployment: Deployment, text: str) -> None:
+def request_job_stop(deployment: Deployment, reason: Statement) -> None:
     """Begin to end a job; do nothing if it is ending or has ended."""
     if deployment.status not in states.TERMINAL and not deployment.stopping:
-        request_deployment_stop(deployment, text)
+        request_deployment_stop(deployment, reason)
 
 
 def compute_lease_end(job: Job) -> datetime:

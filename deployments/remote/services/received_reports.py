@@ -45,6 +45,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import (
     CRASHES,
+    GIVEN_BACK,
     UNCONFIRMED_CAUSES,
     Cause,
 )
@@ -180,6 +181,7 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
                 observed = replace(observed, attempt=row.attempt)
             changed |= _store_observed_state(part.deployment, row, observed)
             changed |= _store_interruption(row, instance_report.interruption)
+            _store_give_back_reason(row, instance_report, job)
             if instance_report.round is not None and row.status not in ALLOCATION_TERMINAL:
                 changed |= _store_ports(row, instance_report, now) | _store_blockers(
                     row, instance_report, names
@@ -253,6 +255,14 @@ def _store_interruption(row: Allocation, interruption: Interruption | None) -> b
         return False
     row.interruption = interruption
     return bool(Allocation.objects.filter(pk=row.pk).update(interruption=interruption))
+
+
+def _store_give_back_reason(row: Allocation, report: RemoteInstanceReport, job: JobReport) -> None:
+    """Store the statement behind the sentence in `detail`, if the provider has ended an instance by itself."""
+    reason = report.stop_reason if row.reason in GIVEN_BACK and (report.given_back or job.reason) else None
+    document = reason.dump() if reason else None
+    if document != row.give_back_reason:
+        Allocation.objects.filter(pk=row.pk).update(give_back_reason=document)
 
 
 def write_off_missing_instances(rows: QuerySet[Allocation], now: datetime) -> None:

@@ -23,6 +23,7 @@ from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInsta
 from deployments.remote.services.jobs import list_reportable_instances, request_job_stop
 from deployments.rules import states
 from deployments.rules.states import Desired, Interruption
+from deployments.statements.requests import NoLongerWanted
 
 Status = Allocation.Status
 
@@ -78,6 +79,7 @@ def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstan
         node_lost=find_offline_time(row.node) is not None,
         wanted=row.desired in states.WANTED,
         given_back=row.desired_reason if row.desired == Desired.RETIRE or row.paused else "",
+        stop_reason=row.desired_reason_statement if row.desired in states.UNWANTED else None,
         paused=row.paused,
         interruption=Interruption(row.interruption) if row.interruption else None,
         ports=tuple(port.public for port in row.bindings),
@@ -162,7 +164,7 @@ def record_report_acknowledged(
             over=report.state.status in states.TERMINAL,
         )
         if deployment is not None and current and not response.wanted:
-            request_job_stop(deployment, f"no longer wanted: {response.why}".replace("\x00", "")[:1000])
+            request_job_stop(deployment, NoLongerWanted(response.why.replace("\x00", "")[:1000]))
 
 
 def record_report_undelivered(job: Job, reason: str, now: datetime) -> None:

@@ -16,10 +16,12 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText, Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.models import Allocation, Deployment, Transfer
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules.events import TEXT_MAX, EventKind
 from deployments.rules.states import TERMINAL, Desired, TransferState
 from deployments.services.timeline import build_deployment_path, record_timeline_event
 from deployments.statements.backups import VolumeRecreated, VolumeRestored, VolumeRestoring
+from deployments.statements.replacement import VolumesRestoredElsewhere
 from deployments.statements.transfers import RestoreCancelled, RestoreNoLongerNeeded
 from deployments.storage.backup.services import set_backup_exclusion, start_volume_restore
 from deployments.storage.recovery.rules import (
@@ -123,7 +125,7 @@ def _retire_stopped(volumes: Sequence[Volume]) -> None:
         together = Allocation.objects.filter(
             deployment=row.deployment_id, ensemble_node=row.ensemble_node, node=row.node_id
         )
-        together.update(desired=Desired.RETIRE, desired_reason="its volumes were restored on another machine")
+        together.update(desired=Desired.RETIRE, **build_desired_reason_columns(VolumesRestoredElsewhere()))
 
 
 def abandon_recovery(deployment: Deployment, recovery: Recovery) -> None:

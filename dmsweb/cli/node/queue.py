@@ -6,7 +6,6 @@ import click
 
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 
 @cli_command(
@@ -33,7 +32,7 @@ def queue(session: Session, name: str, weight: float | None) -> None:
                 waiter["Name"] or "another deployment",
                 waiter["Team"] or waiter["Owner"],
                 waiter["Why"],
-                hide_inner_names(waiter["Reason"]).removeprefix("queued: "),
+                waiter.get("Needs", waiter["Reason"]),
             ]
             for waiter in response["Waiting"]
         ]

@@ -12,6 +12,7 @@ from deployments.models import Deployment
 from deployments.operations.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.placement.quota.services import set_quota
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.backup.dumps import find_missing_dumps
 from deployments.storage.backup.selectors import list_volumes_to_back_up
 from deployments.storage.backup.services import report_unsavable_volumes
@@ -45,7 +46,7 @@ def run_database(site, backup=DUMP) -> Deployment:
 
 
 def stop(deployment):
-    request_deployment_stop(deployment, "asked for")
+    request_deployment_stop(deployment, StopRequested("alice"))
     run_until_settled(deployment)
 
 

@@ -80,7 +80,7 @@ def check_stop_is_explained(site, computer, deployment):
         assert session.stdout.readline() == b"in\n"
         site.cli("stop", deployment)
         assert session.wait(timeout=60) == 255
-        assert b"shutdown asked for by" in session.stderr.read()
+        assert b"stop asked for by" in session.stderr.read()
 
 
 def check_commands(computer, host):

@@ -12,6 +12,7 @@ from deployments.engine.desired_state import start_ended_deployment
 from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.rules.failures import Cause
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.machine.services.gpus import clear_gpu_fault, record_gpu_fault
 from node.machine.services.hardware import require_machine_usage
 from node.notice.models import Notice
@@ -80,7 +81,7 @@ def test_running_job_gets_another_gpu_without_restarting_its_neighbour(pc):
 def test_kept_container_continues_as_the_same_instance_after_a_gpu_change(pc, at_a_later_start):
     workspace = run(pc, make_job(1, "service", keep_container=True))
     if at_a_later_start:
-        request_deployment_stop(workspace, "enough")
+        request_deployment_stop(workspace, StopRequested("alice"))
         pc.advance(workspace)
         factories.report_ended(workspace.allocations.get(), Cause.STOPPED)
         pc.advance(workspace)
@@ -138,7 +139,7 @@ def test_job_that_dies_of_dead_cuda_during_its_launch_waits_for_the_repair(pc):
     factories.started(job.allocations.get())
     assert fail_card(pc, job) != "Failed"
     job.refresh_from_db()
-    assert job.reason.startswith("queued: ")
+    assert job.reason.startswith("waiting: ")
 
     clear_gpu_fault(pc.node, next(iter(pc.node.onboarding.gpu_faults)), GpuRecovered("GPU 0"))
     pc.advance(job)

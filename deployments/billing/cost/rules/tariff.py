@@ -8,8 +8,10 @@ from dataclasses import asdict, dataclass
 from decimal import ROUND_CEILING, ROUND_DOWN, Decimal
 from typing import Any
 
+from capabilities.rules.statements import Statement
 from deployments.billing.cost.rules.amounts import EXACT, HOUR_S, LINE_PRECISION, sum_exactly
 from deployments.billing.cost.rules.terms import RESOURCE_FEES, SECONDS, Model, Payment
+from deployments.statements.placement import VolumePrice
 from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
 from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Resources
@@ -48,13 +50,13 @@ def derive_bid_rates(price: Mapping[str, str], rates: Mapping[str, str], needed:
     return Rates(currency=shown.currency, amount=shown.amount)
 
 
-def describe_storage_price(rates: Mapping[str, str], machine: str) -> str:
-    """Return what volumes cost by the rates of a bid, which its price for an hour does not show; empty if nothing."""
+def find_storage_price(rates: Mapping[str, str], machine: str) -> Statement | None:
+    """Return what volumes cost by the rates of a bid, which its price for an hour does not show; None if nothing."""
     with suppress(InvalidSettingError):
         if (parsed_rates := Rates.parse(rates)).volume:
             rate = Rates(currency=parsed_rates.currency, volume=parsed_rates.volume)
-            return f"volumes on {machine} cost {rate.words}, until they are deleted"
-    return ""
+            return VolumePrice(machine, rate.words)
+    return None
 
 
 def compute_tariff(rates: Rates, payment: Payment | None, needed: Resources, shares: int) -> Tariff:

@@ -8,6 +8,7 @@ from datetime import datetime
 from django.db.models import Case, QuerySet, Value, When
 
 from capabilities.paging import prefix_related_fields
+from capabilities.rules.statements import Statement
 from deployments.billing.cost.services.meter import close_written_off_spans
 from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
 from deployments.lifecycle.allocation.services.checkpoints import request_checkpoints
@@ -15,6 +16,7 @@ from deployments.lifecycle.allocation.services.recovery import build_execution_i
 from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.lifecycle.allocation.services.wakeups import wake_nodes
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired
@@ -44,9 +46,11 @@ def select_allocation_relations(rows: QuerySet[Allocation]) -> QuerySet[Allocati
     )
 
 
-def request_instances_stop(rows: QuerySet[Allocation], desired: Desired, reason: str) -> None:
+def request_instances_stop(rows: QuerySet[Allocation], desired: Desired, reason: Statement) -> None:
     """Ask to stop or retire these allocations. Those of this site that have had no attempt end at once."""
-    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_reason=reason[:120], evicted=None)
+    rows.exclude(desired=Desired.RETIRE).update(
+        desired=desired, evicted=None, **build_desired_reason_columns(reason)
+    )
     local = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
     instances = list(local.only("deployment_id", "node_id", "attempt", "execution_id"))
     # A node also gives up a preparation.

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
+from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules import recovery
 from deployments.lifecycle.allocation.services.checkpoints import discard_results
 from deployments.lifecycle.allocation.services.order import (
@@ -19,9 +20,10 @@ from deployments.lifecycle.allocation.services.uptime import has_ended_early
 from deployments.lifecycle.allocation.services.wakeups import wake_nodes
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
+from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.failures import MACHINE_CAUSES, Cause, describe_cause
+from deployments.rules.failures import MACHINE_CAUSES, Cause
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import Desired
 from deployments.services.stop import request_deployment_failure
@@ -30,6 +32,7 @@ from deployments.spec.ensemble.graph import list_allocations_in_stable_order
 from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.attempts import RestartScheduled, RestartsExhausted, RestartsWithOther
 from deployments.statements.failures import build_end_cause
+from deployments.statements.requests import RestartingWith
 
 Status = Allocation.Status
 
@@ -95,7 +98,7 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
     if deployment.stopping or row.desired != Desired.RUN or cause == Cause.RESULTS_INCOMPLETE:
         return False
     if row.desired_attempt > row.attempt:
-        schedule_next_attempt(row, row.desired_reason, now, pause_s=0.0, scope=None)
+        schedule_next_attempt(row, row.desired_reason_statement, now, pause_s=0.0, scope=None)
         wake_restarting_group(row.deployment_id)
         return True
     if not failed:
@@ -123,7 +126,7 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
         return False
     if (row.resume or row.checkpoint) and cause not in MACHINE_CAUSES:
         discard_results(Allocation.objects.filter(pk=row.pk))
-    reason = describe_cause(cause, detail)
+    reason = build_end_cause(cause, detail)
     row.early_ends += has_ended_early(row, cause, now)
     schedule_next_attempt(row, reason, now, pause_s=decision.pause_s, scope=decision.scope)
     event = RestartScheduled(row.name, decision.pause_s, build_end_cause(cause, detail))
@@ -137,14 +140,14 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
                 RestartsWithOther(other.name, row.name, build_end_cause(cause)),
                 allocation=other,
             )
-            request_attempt_restart(other, f"with {row.name}: {describe_cause(cause)}")
+            request_attempt_restart(other, RestartingWith(row.name, build_end_cause(cause)))
     return True
 
 
-def request_attempt_restart(row: Allocation, reason: str) -> None:
+def request_attempt_restart(row: Allocation, reason: Statement) -> None:
     """Ask for the end of an allocation's attempt, and for the next one."""
     Allocation.objects.filter(pk=row.pk).update(
-        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_reason=reason[:120]
+        desired=Desired.RUN, desired_attempt=row.attempt + 1, **build_desired_reason_columns(reason)
     )
     wake_nodes([(row.node_id, row.deployment_id)])
 
@@ -156,7 +159,7 @@ def compute_next_attempt_number(row: Allocation) -> int:
 
 
 def schedule_next_attempt(
-    row: Allocation, reason: str, now: datetime, *, pause_s: float, scope: int | None
+    row: Allocation, reason: Statement | None, now: datetime, *, pause_s: float, scope: int | None
 ) -> None:
     """Set the allocation back to pending for its next attempt. It keeps its resources and ports."""
     row.attempt = compute_next_attempt_number(row)
@@ -165,7 +168,6 @@ def schedule_next_attempt(
         status=Status.PENDING,
         attempt=row.attempt,
         execution_id=row.execution_id,
-        desired_reason=reason[:120],
         restart_at=now + timedelta(seconds=pause_s),
         ended_at=None,
         exit_code=None,
@@ -173,10 +175,11 @@ def schedule_next_attempt(
         health_failures=0,
         up_at=None,
         early_ends=row.early_ends,
-        progress=f"restarting: {reason}"[:120],
+        progress=f"restarting: {reason or ''}"[:120],
         progress_kind=ProgressKind.WORKING,
+        **build_desired_reason_columns(reason),
     )
-    create_attempt_rows([row], reason, scope)
+    create_attempt_rows([row], str(reason or ""), scope)
     wake_nodes([(row.node_id, row.deployment_id)])
 
 
@@ -195,4 +198,4 @@ def _handle_exhausted_restarts(
     event = RestartsExhausted(row.name, build_end_cause(cause))
     record_timeline_event(deployment, EventKind.RECOVERY, event, allocation=row, cause=cause)
     if ensemble.escalation_strategy == "teardown" and row.current and deployment.update_id is None:
-        request_deployment_failure(deployment, str(event))
+        request_deployment_failure(deployment, event)

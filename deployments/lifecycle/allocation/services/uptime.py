@@ -16,14 +16,16 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import Statement
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.rules.failures import MACHINE_CAUSES, describe_allocation_failure, describe_cause
+from deployments.rules.failures import MACHINE_CAUSES
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import broadcast_deployment_change
 from deployments.spec.ensemble.model import AllocationType
-from node.pages.rules.formats import format_count
+from deployments.statements.failures import ServiceFailed, build_end_cause
+from deployments.statements.status import CrashLoop, FailingHealthCheck
 
 Status = Allocation.Status
 
@@ -80,12 +82,8 @@ def has_ended_early(row: Allocation, cause: str, now: datetime) -> bool:
     return row.up_at is None or row.started_at is None or now - row.started_at < long_enough
 
 
-def find_worst_problem(deployment: Deployment) -> tuple[bool, str]:
-    """Return whether an allocation ends repeatedly before it is up, and a sentence about the deployment's worst
-    problem.
-
-    The sentence is empty if there is no problem.
-    """
+def find_worst_problem(deployment: Deployment) -> tuple[bool, Statement | None]:
+    """Return whether an allocation ends repeatedly before it is up, and the deployment's worst problem, if any."""
     crash_looping = Q(early_ends__gt=0, up_at=None) & ~Q(status__in=states.ALLOCATION_TERMINAL)
     unhealthy = Q(status=Status.RUNNING, health=HealthState.UNHEALTHY)
     kept = deployment.allocations.exclude(desired=states.Desired.RETIRE)
@@ -93,19 +91,23 @@ def find_worst_problem(deployment: Deployment) -> tuple[bool, str]:
     problem_rows = list(rows.order_by("-early_ends", "level", "pk")[:100])
     for row in problem_rows:
         if row.early_ends and row.up_at is None and row.status not in states.ALLOCATION_TERMINAL:
-            return True, _describe_crash_loop(deployment, row)
+            return True, _explain_crash_loop(deployment, row)
     for row in problem_rows:
         if row.status == Status.FAILED:
-            return False, describe_allocation_failure(row, row.reason, row.detail)
-    return False, f"{problem_rows[0]} is unhealthy" if problem_rows else ""
+            return False, ServiceFailed(row.name, build_end_cause(row.reason, row.detail, row.exit_code))
+    return False, FailingHealthCheck(problem_rows[0].name) if problem_rows else None
 
 
-def _describe_crash_loop(deployment: Deployment, row: Allocation) -> str:
-    text = f"{row} has ended {format_count(row.early_ends, 'time')} in a row before it was up"
-    if deployment.reason.startswith(f"{text}, most recently: "):
-        return deployment.reason  # while the allocation runs, its row does not hold the cause of its last end
+def _explain_crash_loop(deployment: Deployment, row: Allocation) -> Statement:
+    stored = deployment.reason_statement
+    if (
+        isinstance(stored, CrashLoop)
+        and stored.last_end
+        and (stored.service, stored.end_count) == (row.name, row.early_ends)
+    ):
+        return stored  # while the allocation runs, its row does not hold the cause of its last end
     ended = (
         AllocationAttempt.objects.filter(allocation=row).exclude(ended_at=None).order_by("-number").first()
     )
     cause, detail = (ended.cause, ended.detail) if ended else (row.reason, row.detail)
-    return f"{text}, most recently: {describe_cause(cause, detail)}" if cause else text
+    return CrashLoop(row.name, row.early_ends, build_end_cause(cause, detail) if cause else None)

@@ -10,6 +10,8 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.model import AllocationType
+from deployments.statements.pauses import MachineBeingDrained
+from deployments.statements.requests import StoppedBecause
 from node.actors.registry import Call
 from node.machine.services import drain
 from node.models import Node
@@ -26,13 +28,11 @@ def start_node_drain(
     )
     if not stop:
         return 0
-    explanation = f"{node.name} is being drained" + (f": {reason}" if reason else "")
+    stop_reason = StoppedBecause(MachineBeingDrained(node.name, reason))
     stopping = 0
     for deployment in _list_service_deployments(node):
         with transaction.atomic():
-            stopping += request_deployment_stop(
-                deployment, f"shutdown because {explanation}", actor=call.invoker.did
-            )
+            stopping += request_deployment_stop(deployment, stop_reason, actor=call.invoker.did)
     return stopping
 
 

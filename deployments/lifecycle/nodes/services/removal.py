@@ -26,6 +26,7 @@ from deployments.services.unconfirmed_ends import confirm_ends_on_node
 from deployments.statements.absences import OwnMachineGivenUp
 from deployments.statements.availability import StoppedWithMachine
 from deployments.statements.service_notices import ServiceNotice
+from deployments.statements.status import StopAssumed
 from node.actors.registry import Call
 from node.hosts.selectors import get_leader_node
 from node.hosts.services import remove_host
@@ -65,7 +66,7 @@ def remove_worker_node(call: Call, *, force: bool) -> int:
     staying = list_unfenced_instances(node)
     for row in remaining:
         _end_allocation(row, call, fails=row.pk in staying)
-    confirm_ends_on_node(node, f"it counts as stopped, because {node.name} was given up")
+    confirm_ends_on_node(node, StopAssumed(node.name))
     with transaction.atomic():
         remove_host(node)
         mark_node_offline(node, call.now)
@@ -86,7 +87,7 @@ def _end_allocation(row: Allocation, call: Call, *, fails: bool) -> None:
         # The engine may be stopping this deployment already, and it locks a deployment before its allocations.
         Deployment.objects.select_for_update(no_key=True).filter(pk=row.deployment_id).exists()
         if fails:
-            request_deployment_failure(row.deployment, str(reason))
+            request_deployment_failure(row.deployment, reason)
             record_timeline_event(
                 row.deployment, EventKind.SHUTDOWN, StoppedWithMachine(call.node.name), actor=call.invoker.did
             )

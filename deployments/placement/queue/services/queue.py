@@ -13,8 +13,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.snapshot import invalidate_cached_reads, read_once
+from capabilities.rules.statements import Statement
 from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
+from capabilities.statement_columns import build_reason_columns
 from deployments.models import AcceptedSite, BidRequest, Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services import bidding
@@ -26,17 +28,17 @@ from deployments.placement.queue.services.turns import BEHIND, SHORTAGES, QueueS
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind, News
-from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help, format_queue_reason
+from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help
 from deployments.selectors import build_queued_filter
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
+from deployments.statements.queue import LeftQueue, RightToDeployLost, build_queue_reason
 from deployments.storage.volume.homes import build_deployment_bid_request
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.ledger import annotate_queue_gaps
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
 from node.pages.live import publish_live_update
-from node.pages.rules.formats import format_time_span
 
 DEMANDS_ASKING = 4
 PLACES = Supply(
@@ -243,29 +245,33 @@ def enqueue_deployment(
 
     `max_wait_s` limits the time in the queue for a deployment that did not ask to wait.
     """
-    reason = format_queue_reason(reasons)
+    reason = build_queue_reason(reasons)
     first = deployment.queued_at is None
-    if not first and reason == deployment.reason:
+    if not first and reason == deployment.reason_statement:
         return
     queued_at = deployment.queued_at or timezone.now()
     if max_wait_s is not None and deployment.queue_until is None:
         deployment.queue_until = queued_at + timedelta(seconds=max_wait_s)
     Deployment.objects.filter(pk=deployment.pk).update(
-        queued_at=queued_at, reason=reason, reasons=reasons, queue_until=deployment.queue_until
+        queued_at=queued_at,
+        reasons=reasons,
+        queue_until=deployment.queue_until,
+        **build_reason_columns(reason),
     )
     invalidate_cached_reads()
-    deployment.queued_at, deployment.reason, deployment.reasons = queued_at, reason, reasons
+    deployment.queued_at, deployment.reasons = queued_at, reasons
+    deployment.set_reason(reason)
     if first:
         record_timeline_event(deployment, EventKind.QUEUE, reason, status="queued")
     broadcast_deployment_change(deployment)
 
 
-def explain_lost_permission(deployment: Deployment) -> str:
-    """Return why the person whose deployment waits in the queue may no longer deploy; empty if they may."""
+def explain_lost_permission(deployment: Deployment) -> Statement | None:
+    """Return why the person whose deployment waits in the queue may no longer deploy; None if they may."""
     if deployment.queued_at is None or not deployment.queue_wanted or deployment.owner.user_id is None:
-        return ""
+        return None
     decision = authorize(deployment.owner, "/dms/node/deployment/new")
-    return "" if decision.allowed else f"{deployment.owner} lost the right to deploy while it waited"
+    return None if decision.allowed else RightToDeployLost(str(deployment.owner))
 
 
 def dequeue_deployment(deployment: Deployment) -> None:
@@ -275,12 +281,13 @@ def dequeue_deployment(deployment: Deployment) -> None:
     waited = timezone.now() - deployment.queued_at
     deployment.deadline_at += waited
     deployment.queued_at = None
-    deployment.reason, deployment.reasons = "", []
+    deployment.reasons = []
+    deployment.set_reason(None)
     if not deployment.queue_wanted:
         deployment.queue_until = None
     Deployment.objects.filter(pk=deployment.pk).update(
         queued_at=None,
-        reason="",
+        **build_reason_columns(None),
         reasons=[],
         deadline_at=deployment.deadline_at,
         queue_until=deployment.queue_until,
@@ -288,7 +295,7 @@ def dequeue_deployment(deployment: Deployment) -> None:
     record_timeline_event(
         deployment,
         EventKind.QUEUE,
-        f"left the queue after {format_time_span(waited.total_seconds())}",
+        LeftQueue(waited.total_seconds()),
         news=News.TURN,
     )
     behind = list_queued_deployments(deployment.orchestrator).values_list("pk", flat=True)[
@@ -338,11 +345,13 @@ def _update_wait_reasons(node: Node, turns: QueueSnapshot) -> None:
         lines = [
             build_reason_line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps
         ]
-        text = format_queue_reason(lines)
+        wait_reason = build_queue_reason(lines)
         # Other reasons of a node still count.
         lines += [reason for reason in row.reasons if not reason["check"].startswith(SHORTAGES)]
-        if row.reason != text:
-            list_queued_deployments(node).filter(pk=row.pk).update(reason=text, reasons=lines)
+        if row.reason_statement != wait_reason:
+            list_queued_deployments(node).filter(pk=row.pk).update(
+                reasons=lines, **build_reason_columns(wait_reason)
+            )
             publish_live_update(f"deployment.{row.pk}")
 
 

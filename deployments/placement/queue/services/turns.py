@@ -122,6 +122,8 @@ class QueueSnapshot:
             "demand",
             "queued_at",
             "reason",
+            "reason_code",
+            "reason_fields",
             "reasons",
             "predecessors",
             "running_at",

@@ -20,6 +20,7 @@ from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _build_step_notes
 from deployments.rules import states
+from deployments.statements.launch import DeadlinePassed, UnreadyService
 from node.machine.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
@@ -121,8 +122,8 @@ def test_launch_fails_if_an_awaited_task_does_not_complete(cause: str) -> None:
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     expected_reasons = {
-        "exit_code": "here.migrate failed with exit code",
-        "stopped": "here.migrate was stopped, but others wait",
+        "exit_code": "migrate failed with exit code",
+        "stopped": "migrate was stopped, but others wait",
     }
     assert deployment.reason.startswith(expected_reasons[cause])
     assert deployment.reasons
@@ -157,7 +158,7 @@ def test_refused_bid_reports_needed_and_available_resources() -> None:
     deployment.refresh_from_db()
     assert {"cpu", "ram"} <= {reason["check"] for reason in deployment.reasons}
     assert all(reason["needed"] and reason["available"] for reason in deployment.reasons)
-    assert "not placed" in deployment.reason
+    assert "no machine fits" in deployment.reason
     assert Bid.objects.get().verdict == Bid.Verdict.REFUSED
 
 
@@ -177,7 +178,7 @@ def test_nodes_of_one_ensemble_must_fit_together() -> None:
     deployment.refresh_from_db()
     (reason,) = deployment.reasons
     assert (reason["subject"], reason["needed"], reason["available"]) == ("b", "3 cores", "2 cores")
-    assert deployment.reason.startswith("not placed: b: cpu")
+    assert deployment.reason.startswith("no machine fits: b: cpu")
     assert not Reservation.objects.exists()
 
 
@@ -257,11 +258,10 @@ def test_stop_or_deadline_releases_all_reservations_in_each_phase(
         shut_down(deployment)
     assert deployment_advance(deployment.pk) == (states.FAILED if too_late else states.COMPLETED)
     deployment.refresh_from_db()
-    waited = {states.PREPARING: "a bid", states.COMMITTING: "the commit"}.get(
-        phase, "here.one (waiting for others)"
+    unready = (UnreadyService("one", "waiting for others"),) if phase == states.PROVISIONING else ()
+    assert deployment.reason_statement == (
+        DeadlinePassed(states.Status(phase), unready) if too_late else None
     )
-    late_text = f"the deadline passed while {phase}: waited for {waited}"
-    assert deployment.reason == (late_text if too_late else "")
     assert [reason["check"] for reason in deployment.reasons] == (["deadline"] if too_late else [])
     assert all(reason["needed"] and reason["available"] and reason["hint"] for reason in deployment.reasons)
     assert not Reservation.objects.exists()

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Callable
 
@@ -57,8 +56,6 @@ POLICIES = st.none() | st.builds(
 # What a version adds to the one before it, or drops.
 TOGGLED = st.sampled_from([(), (), ("mail", "cache"), ("cache",), ("migrate",), REPLICAS, REPLICAS[2:]])
 QUIET_S = 70.0
-# Names and numbers, which the statistics leave out.
-NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory|pool)\b|\d+"
 LAUNCHED = (Status.PROVISIONING, Status.RUNNING, Status.UPDATING)
 
 
@@ -457,7 +454,7 @@ def _log_step(step: Step) -> None:
     for action in step.plan.actions:
         keys = [f"{instance.key}@{instance.machine.name}" for instance in getattr(action, "instances", ())]
         note(f"  {step.at:7.2f} {step.deployment}: {action} {keys or ''}")
-        event(f"{role}: {action.verb}: {re.sub(NAMED, '_', action.reason)[:50]}")
+        event(f"{role}: {action.verb}: {action.reason and action.reason.code}")
     if after is not before:
         note(f"  {step.at:7.2f} {step.deployment}: {after}")
         event(f"{role}: {before} -> {after}")

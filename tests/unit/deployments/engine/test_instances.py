@@ -19,6 +19,7 @@ from deployments.models import Allocation, AllocationSample, AllocationTombstone
 from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.volume.selectors import list_volume_mounts, map_mounting_allocations
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
@@ -79,7 +80,7 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
     desired_state.request_allocation_restart(second, actor="", name="alice")
     factories.report_ended(second, "stopped")
     runs_again()
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     factories.report_ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -96,7 +97,7 @@ def test_each_started_instance_has_usage_and_a_tombstone(three: Three) -> None:
     second = move(deployment)
     AllocationSample.objects.create(allocation=second, attempt=2)
     assert {row.node_id for row in compute_uncounted_usage(timezone.now())} == {first.node_id, second.node_id}
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     factories.report_ended(second, "stopped")
     deployment_advance(deployment.pk)
@@ -152,7 +153,7 @@ def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
 def test_deployment_stopped_by_a_drain_does_not_move_when_its_node_is_lost(three: Three) -> None:
     deployment, row = start_deployment(three[0])
     mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
-    request_deployment_stop(deployment, "the node is being drained")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -165,7 +166,7 @@ def test_unplaced_deployment_can_be_stopped_and_started_again(three: Three) -> N
     Node.objects.update(draining_at=timezone.now())
     lose_for_good(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert deployment_advance(deployment.pk) == states.COMPLETED
     Node.objects.update(draining_at=None)
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(minutes=1))

@@ -16,6 +16,7 @@ from deployments.models import Allocation, Deployment, Job
 from deployments.placement.quota.services import set_quota
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.models import Node, Reservation
 from node.workers.services import mark_node_offline
 from tests.support.deployments import factories, updates
@@ -44,7 +45,7 @@ def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert list_lost_node_deployments(timezone.now()) == []
     timeline = list(deployment.events.values_list("text", flat=True))
-    assert "placing here again" in timeline
+    assert "looking for a machine again" in timeline
     assert timeline.count("one started") == 2
 
 
@@ -82,7 +83,7 @@ def test_deployment_reports_that_a_lost_instance_cannot_be_placed(three: tuple[N
     mark_lost_long_ago(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
     deployment.refresh_from_db()
-    assert "here cannot be placed now" in deployment.reason
+    assert "the workload cannot be placed now" in deployment.reason
     assert list(deployment.instances.values_list("status", "reason")) == [("failed", "node_lost")]
 
 
@@ -102,7 +103,7 @@ def test_attempt_killed_by_fencing_is_restarted(
 def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, Node]) -> None:
     deployment, row = start_deployment(three[0], failure_recovery="stay_down")
     mark_lost(row.node)
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert deployment_advance(deployment.pk) == states.COMPLETED
     row.refresh_from_db()
     assert (row.status, row.reason) == ("terminated", "unconfirmed")
@@ -119,7 +120,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[No
     deployment, row = start_deployment(three[0])
     mark_node_offline(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert deployment_advance(deployment.pk) == states.COMPLETED
     row.refresh_from_db()
     assert (row.status, "is offline" in row.detail) == ("terminated", True)
@@ -129,7 +130,7 @@ def test_shutdown_waits_for_instances_on_the_offline_host(three: tuple[Node, Nod
     deployment, row = start_deployment(three[0])
     Allocation.objects.update(node=three[0])
     mark_node_offline(three[0], timezone.now())
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     row.refresh_from_db()
     assert (row.status, row.stopping) == ("running", True)
@@ -161,7 +162,7 @@ def test_leased_job_fails_when_its_machine_is_lost(
     assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
-    assert deployment.reason == f"its node {row.node.name} is lost"
+    assert deployment.reason == f"its machine {row.node.name} is lost"
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "node_lost")
 

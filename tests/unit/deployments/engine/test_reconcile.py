@@ -24,6 +24,8 @@ from deployments.remote.rules.leases import (
 from deployments.rules.reasons import fill_reason_fields
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from deployments.spec.ensemble.model import CONTINUE, UpdateSpec
+from deployments.statements.placement import WaitingForBids
+from deployments.statements.status import FormerVersionKept
 from tests.unit.deployments.engine.any_order.network import NODES, wanted
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -105,7 +107,7 @@ def test_a_launch_waits_for_a_late_bid_until_its_deadline() -> None:
     facts = make_facts(
         "mail:1", status=Status.PREPARING, running_at=None, bidding=RoundFailed(("post",), (), late=("lab",))
     )
-    assert [action.reason for action in reconcile(facts, NOW).actions] == ["waiting for the bid of lab"]
+    assert [action.reason for action in reconcile(facts, NOW).actions] == [WaitingForBids(("lab",))]
     assert reconcile(facts, NOW + timedelta(minutes=11)).expected.failure
     assert reconcile(replace(facts, bidding=RoundFailed(("post",), ())), NOW).expected.failure
 
@@ -143,7 +145,7 @@ def test_an_ensemble_node_keeps_its_former_version_if_one_successor_cannot_be_pr
     )
     plan = reconcile(replace(facts, status=Status.UPDATING), NOW)
     assert (plan.actions, plan.expected.status) == ((), Status.RUNNING)
-    assert "its former version keeps running" in reconcile(plan.expected, NOW).expected.reason
+    assert isinstance(reconcile(plan.expected, NOW).expected.reason, FormerVersionKept)
 
 
 def test_a_successor_does_not_start_before_the_successor_of_its_dependency() -> None:

@@ -16,6 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.services import deadlines
+from deployments.statements.launch import StalledAfterRestart
 from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
@@ -73,12 +74,7 @@ def test_deployment_stuck_in_committing_is_placed_again(here: LocalSite, there: 
     step_parts(deployment)
     assert again(deployment).status == states.RUNNING
     assert deployment.deadline_at == deadline_at
-    assert (
-        deployment.events.filter(
-            kind="status", text__contains="still Committing 1 min after a restart"
-        ).count()
-        == 1
-    )
+    assert deployment.events.filter(kind="status", fields__reason__code=StalledAfterRestart.code).count() == 1
 
 
 def test_deployment_continues_if_all_sites_have_confirmed(here: LocalSite, there: FakeProvider) -> None:

@@ -25,6 +25,7 @@ from deployments.placement.quota.services import set_quota
 from deployments.rules import states
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
@@ -90,7 +91,7 @@ def test_standby_is_prepared_on_another_machine_and_reserves_capacity(three: Thr
         "prepared to take over if its primary is lost"
     }
     assert (Reservation.objects.filter(node=other).count(), deployment.reason) == (2, "")
-    assert f"{other.name} bids for a standby of here" in timeline(deployment)
+    assert f"{other.name} has capacity for a standby of the workload" in timeline(deployment)
 
 
 def test_manifest_names_standbys_as_the_original_dms_does(three: Three) -> None:
@@ -124,12 +125,12 @@ def test_standby_takes_over_without_bids_after_the_lease_of_the_primary_expires(
     ]
     assert deployment.bid_requests.count() == 2
     run_until_settled(deployment)
-    assert f"{first.name} is lost: the standby on {waiting[0].node.name} takes over here" in timeline(
+    assert f"{first.name} is lost: the standby on {waiting[0].node.name} takes over the workload" in timeline(
         deployment
     )
     assert (deployment.status, deployment.reason.partition(":")[0]) == (
         states.RUNNING,
-        "here has 0 of 1 standby",
+        "the workload has 0 of 1 standby",
     )
     handle_node_heartbeat(first, timezone.now())
     skip_round_pause(deployment)
@@ -155,9 +156,11 @@ def test_primary_lost_without_a_standby_is_redeployed_on_another_machine(three: 
 
 def test_deployment_runs_with_a_missing_standby_and_reports_it_once(three: Three) -> None:
     deployment = start_shop(three[0], redundancy=2)
-    assert deployment.reason.startswith("here has 1 of 2 standbys: ")
+    assert deployment.reason.startswith("the workload has 1 of 2 standbys: ")
     assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
-    assert preview_next_step(deployment, timezone.now()).waits_for == ["a place for a standby of here"]
+    assert preview_next_step(deployment, timezone.now()).waits_for == [
+        "a place for a standby of the workload"
+    ]
     rounds = deployment.attempt
     run_until_settled(deployment)
     assert deployment.attempt == rounds
@@ -175,7 +178,7 @@ def test_deployment_runs_with_a_missing_standby_and_reports_it_once(three: Three
 
 def test_single_machine_site_reports_why_it_has_no_standby() -> None:
     deployment = start_shop(factories.make_node())
-    assert deployment.reason == "here has 0 of 1 standby: no other machine bids"
+    assert deployment.reason == "the workload has 0 of 1 standby: no other machine bids"
     assert list_advanceable_deployments(deployment.orchestrator, timezone.now()) == [deployment.pk]
 
 
@@ -237,7 +240,7 @@ def test_changing_redundancy_replaces_no_running_instance(three: Three) -> None:
 
 def test_stop_releases_standbys_and_start_recreates_them(three: Three) -> None:
     deployment = start_shop(three[0])
-    request_deployment_stop(deployment, "shutdown")
+    request_deployment_stop(deployment, StopRequested("alice"))
     run_until_settled(deployment)
     assert (deployment.status, Reservation.objects.count()) == (states.COMPLETED, 0)
     desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
@@ -310,7 +313,7 @@ def test_plan_and_price_count_only_placed_standbys(three: Three) -> None:
         "the workload would have 1 of 2 standbys, as no further machine bids"
     ]
     reasons = [action.reason for action in preview_launch(plan.trial, timezone.now())]
-    assert sum(reason.endswith("bids for a standby of here") for reason in reasons) == 1
+    assert sum(reason.endswith("has capacity for a standby of the workload") for reason in reasons) == 1
     deployment = start_shop(three[0], redundancy=2)
     assert sum_hourly_price(deployment).words == plan.price.words == "2 EUR an hour"
     lose_for_good(get_primary_node(deployment))

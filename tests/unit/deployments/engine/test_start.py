@@ -12,6 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.actors.invocation import invoke
 from node.models import Onboarding, PortReservation, Reservation
 from tests.support.deployments import factories
@@ -46,7 +47,7 @@ def start_allocations(site: BehaviorSite, **kinds: str) -> dict[str, Allocation]
 def test_a_stopped_service_starts_again_with_its_name_and_ports(site: BehaviorSite) -> None:
     web = start_allocations(site, web="service")["web"]
     deployment = Deployment.objects.get()
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     factories.report_ended(web, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED

@@ -38,13 +38,13 @@ def test_start_first_keeps_serving_until_the_successor_is_up_and_logs_each_step(
     shop = UpdatingDeployment(web=make_service())
     shop.apply(web=make_service(2))
     assert (shop.running(), shop.newest("web").current) == ("web:1 web:2", False)
-    assert (shop.row.reason, shop.waits_for()) == ("updating to version 2", ["the readiness of here.web"])
+    assert (shop.row.reason, shop.waits_for()) == ("updating to version 2", ["the readiness of web"])
     shop.up("web")
     assert (shop.running(), shop.row.status, shop.row.reason) == ("web:2", states.RUNNING, "")
     assert shop.told() == [
         "alice applied version 2",
-        "starting here.web beside what it replaces",
-        "the new one is up: stopping here.web",
+        "starting web beside what it replaces",
+        "the new one is up: stopping web",
         "version 2 is up",
     ]
 
@@ -64,10 +64,10 @@ def test_stop_first_stops_the_old_instance_once_its_successor_is_prepared() -> N
     change_ensemble(shop.row, make_service_ensemble(web=make_service(2, update={"order": "stop-first"})))
     deployment_advance(shop.row.pk)
     shop.row.refresh_from_db()
-    assert (shop.running(), shop.waits_for()) == ("web:1", ["the preparation of here.web"])
+    assert (shop.running(), shop.waits_for()) == ("web:1", ["the preparation of web"])
     shop.step()
     assert shop.running() == "web:2"
-    assert shop.told()[-1] == "the new one is prepared, and its order is stop-first: stopping here.web"
+    assert shop.told()[-1] == "the new one is prepared, and its order is stop-first: stopping web"
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_delay_applies_between_replicas_but_not_after_the_last() -> None:
     shop.apply(web=replicated_service(2, parallelism=2, delay="30s"))
     shop.up("web-1", "web-2")
     shop.later(20)
-    assert shop.waits_for() == ["the end of the delay after here.web-1, here.web-2"]
+    assert shop.waits_for() == ["the end of the delay after web-1, web-2"]
     shop.later(11)
     shop.up("web-3")
     assert (shop.running(), shop.state) == ("web-1:2 web-2:2 web-3:2", "done")
@@ -97,11 +97,11 @@ def test_crash_within_the_monitor_period_fails_the_update(crashes: bool) -> None
     shop.apply(web=make_service(2, update={"monitor": "60s"}, failure_recovery="one_for_one"))
     shop.up("web")
     shop.later(50)
-    assert (shop.running(), shop.waits_for()) == ("web:2", ["the end of the monitoring of here.web"])
+    assert (shop.running(), shop.waits_for()) == ("web:2", ["the end of the monitoring of web"])
     if crashes:
         shop.ends("web")
         shop.up("web")
-        assert "here.web has ended while it was monitored" in shop.row.updates.get().reason
+        assert "web has ended while it was monitored" in shop.row.updates.get().reason
     shop.later(11)
     assert (shop.running(), shop.state) == (("web:1", "undone") if crashes else ("web:2", "done"))
 
@@ -112,7 +112,7 @@ def test_failure_rolls_back_by_default_starting_with_the_failed_replica() -> Non
     shop.up("web-1")
     shop.ends("web-2")
     assert shop.running() == "web-1:2 web-2:1 web-3:1"
-    assert shop.row.reason.startswith("going back to version 1: here.web-2 failed with exit code")
+    assert shop.row.reason.startswith("going back to version 1: web-2 failed with exit code")
     shop.up("web-2")
     shop.up("web-1")
     assert (shop.running(), shop.told()[-1]) == ("web-1:1 web-2:1 web-3:1", "back at version 1")
@@ -221,7 +221,7 @@ def test_unready_update_rolls_back_at_its_deadline() -> None:
     shop.apply(web=make_service(2))
     shop.later(601)
     assert (shop.running(), shop.state) == ("web:1", "undone")
-    assert shop.row.updates.get().reason == "not ready within 10 min: here.web had started, but was not up"
+    assert shop.row.updates.get().reason == "not ready within 10 min: web had started, but was not up"
 
 
 def test_demand_of_a_service_can_be_computed_without_its_dependencies() -> None:

@@ -28,6 +28,7 @@ from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.files import behaviors as files
 from deployments.storage.files import site_downloads
 from deployments.storage.files.messages import JobPartsRequest
@@ -291,7 +292,7 @@ def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_ove
     pair: Deployment, there: FakeProvider
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
-    request_deployment_stop(pair, "enough")
+    request_deployment_stop(pair, StopRequested("alice"))
     deployment_advance(pair.pk)
     assert deliver_report(there, pair) == ""  # the part is under way
     step_parts(pair)

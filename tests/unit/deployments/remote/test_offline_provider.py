@@ -20,6 +20,7 @@ from deployments.pages.listing import count_deployments_by_state
 from deployments.remote.goodbye.services import record_goodbye
 from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.capability.rules.money import Money
 from node.models import Notice, Peer
 from node.peers.rules.delivery import Unreachable
@@ -137,7 +138,7 @@ def test_goodbye_marks_the_machine_offline_at_once_and_shortens_no_lease(machine
 def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, here, there):
     deployment = start_remote_deployment(here, there)
     switch_off(machine, there, 600)
-    request_deployment_stop(deployment, "given up")
+    request_deployment_stop(deployment, StopRequested("alice"))
     switch_off(machine, there, 600)
     assert again(deployment).outcome == "unconfirmed"
     removal.delete_ended_deployments([deployment.pk], actor="")
@@ -152,7 +153,7 @@ def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, th
         "service", executor="docker", execution={"type": "docker", "image": "a"}
     )
     deployment = start_remote_deployment(here, there, allocations={"one": service}, sleep_after="1h")
-    request_deployment_stop(deployment, "idle")
+    request_deployment_stop(deployment, StopRequested("alice"))
     mark_asleep(deployment, timezone.now())
     there.status = "Completed"
     deployment_advance(deployment.pk)

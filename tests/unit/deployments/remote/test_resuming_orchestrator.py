@@ -8,6 +8,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.lifecycle.allocation.services.checkpoints import (
@@ -22,8 +23,11 @@ from deployments.operations.move.services import move_deployment, plan_move
 from deployments.placement.bids.services.rounds import list_excluded_sites
 from deployments.placement.plan.services import plan_placement
 from deployments.remote.services.received_reports import record_returned_sites
+from deployments.rules.failures import Cause
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.pauses import OwnerUsesGpu, PausedUntilResumed, ServicesPaused
+from deployments.statements.requests import StopRequested
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
@@ -126,6 +130,26 @@ def test_evicted_job_stays_assigned_to_its_lender_which_resumes_it(here, there):
     )
 
 
+@pytest.mark.parametrize(
+    ("code", "fields", "reason"),
+    [
+        ("owner_uses_gpu", {"machine": "pc", "quiet_s": 300}, OwnerUsesGpu("pc", 300)),
+        (None, None, PlainText("taken back")),
+        ("of_a_later_release", {}, PlainText("taken back")),
+        ("owner_uses_gpu", {"machine": "p\x00c", "quiet_s": 300}, PlainText("taken back")),
+    ],
+)
+def test_pause_event_names_the_machine_the_cause_and_the_lenders_reason(here, there, code, fields, reason):
+    deployment = run_job(here, there)
+    report(there, deployment, **EVICTED, stop_reason_code=code, stop_reason_fields=fields)
+    step_parts(deployment)
+
+    pause = deployment.events.get(code=ServicesPaused.code).statement
+    machine_name = deployment.instances.get().node.name
+    assert (pause.machines, pause.cause, pause.reason) == ((machine_name,), Cause.EVICTED, reason)
+    assert again(deployment).reason_statement == PausedUntilResumed("one", machine_name, reason)
+
+
 def test_job_that_finishes_after_its_resume_is_completed(here, there):
     deployment = run_job(here, there)
     evict_and_fetch(there, deployment)
@@ -174,7 +198,7 @@ def test_job_without_complete_results_stays_with_its_lender(here, there):
 def test_start_follows_an_attempt_that_the_lender_began_before_it_heard_of_the_stop(here, there):
     deployment = run_job(here, there)
     evict_and_fetch(there, deployment)
-    request_deployment_stop(deployment, "by its owner")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     there.status, there.facts = "Completed", {"attempt": 2, "status": "terminated"}
     step_parts(deployment)

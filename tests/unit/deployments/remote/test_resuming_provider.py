@@ -11,6 +11,7 @@ from deployments.lifecycle.allocation.services.checkpoints import find_saved_res
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.spec.formats.results import AttemptResults
+from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
 from tests.support.deployments import factories
@@ -102,7 +103,7 @@ def test_job_that_was_given_up_is_not_resumed(node, guest, ended_by):
     run_job(guest)
     evict(guest)
     if ended_by == "lender":
-        request_job_stop(guest.job, "by its lender")
+        request_job_stop(guest.job, StopRequested("alice"))
         deployment_advance(guest.key)
     else:
         guest.wish(ended_by, "main").send()

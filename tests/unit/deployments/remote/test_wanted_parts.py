@@ -124,7 +124,7 @@ def test_added_instance_that_is_not_started_in_time_expires_alone(site: FakeOrch
     site.hold("two", number=2)
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
     silent_for(0)
-    assert "commit expired" in site.report()["two", 2].given_back
+    assert "reservation expired" in site.report()["two", 2].given_back
     assert (runs(site.row("one")), site.job.status, Reservation.objects.count()) == (True, states.RUNNING, 1)
 
 

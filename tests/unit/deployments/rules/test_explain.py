@@ -9,12 +9,13 @@ from deployments.rules.failures import CAUSES, build_failure_reason
 from deployments.rules.reasons import (
     REASON_FIELDS,
     build_reason_line,
-    describe_missed_deadline,
-    describe_placement_failure,
     describe_reason,
-    describe_shortage,
 )
+from deployments.rules.states import Status
 from deployments.spec.ensemble.model import ResourceSpec
+from deployments.statements.launch import DeadlinePassed, UnreadyService
+from deployments.statements.placement import build_placement_failure
+from deployments.statements.queue import build_queue_reason
 from workers.executors.base import Cause
 
 CPU = {
@@ -38,16 +39,19 @@ def test_reason_text_states_its_amounts_only_once() -> None:
         describe_reason({"message": "too few", "needed": "2", "available": "1"})
         == "too few (2 wanted, 1 available)"
     )
-    assert describe_shortage([CPU, CPU]) == "4 cores wanted, 1.5 cores free"
-    assert describe_shortage(
-        [{"check": "draining", "message": "no new work", "needed": "a", "available": "b"}]
-    ).startswith("no new")
+    assert str(build_queue_reason([CPU, CPU])) == "waiting: 4 cores wanted, 1.5 cores free"
+    assert (
+        build_queue_reason([{"check": "draining", "message": "no new work", "needed": "a", "available": "b"}])
+        .describe_needs()
+        .startswith("no new")
+    )
 
 
 def test_placement_failure_mentions_the_number_of_further_reasons() -> None:
-    assert describe_placement_failure(("a",), []) == "not placed: no node answered for a"
-    assert describe_placement_failure(("a", "b"), [CPU]) == f"not placed: a, b: {CPU['message']}"
-    assert describe_placement_failure(("a",), [CPU, CPU, CPU]).endswith("(and 2 more reasons)")
+    assert str(build_placement_failure(("a",), [])) == "no machine fits: no machine answered for a"
+    assert str(build_placement_failure(("a", "b"), [CPU])) == f"no machine fits: a, b: {CPU['message']}"
+    assert str(build_placement_failure(("here",), [CPU])) == f"no machine fits: {CPU['message']}"
+    assert str(build_placement_failure(("a",), [CPU, CPU, CPU])).endswith("(and 2 more reasons)")
 
 
 @pytest.mark.parametrize(
@@ -65,16 +69,18 @@ def test_placement_failure_names_the_decisive_reason(refusals, first) -> None:
         for peer, check, passing in refusals
     ]
     for ordered in (reasons, reasons[::-1]):
-        assert describe_placement_failure(("a",), ordered).startswith(f"not placed: a: {first} (")
+        assert build_placement_failure(("a",), ordered).decisive_check.check == first
 
 
 def test_missed_deadline_names_the_awaited_allocations() -> None:
-    waited = [{"subject": f"n.{name}", "peer": "box", "available": "image 62 %"} for name in "abcd"]
-    assert describe_missed_deadline("Provisioning", waited) == (
-        "the deadline passed while Provisioning: waited for "
-        "n.a (image 62 %), n.b (image 62 %), n.c (image 62 %) and 1 more"
+    unready = tuple(UnreadyService(name, "image 62 %") for name in "abcd")
+    assert str(DeadlinePassed(Status.PROVISIONING, unready)) == (
+        "the deadline passed while starting: waited for a (image 62 %), b (image 62 %), c (image 62 %) and 1 more"
     )
-    assert describe_missed_deadline("Preparing", []) == "the deadline passed while Preparing"
+    assert (
+        str(DeadlinePassed(Status.PREPARING))
+        == "the deadline passed while finding a machine: waited for a bid"
+    )
 
 
 @pytest.mark.parametrize("cause", sorted(set(Cause) - {"completed", "stopped"}))
@@ -94,7 +100,7 @@ def test_limit_failure_states_the_size_of_the_limit() -> None:
         subject="here.one", peer="box", deployment="d", cause="oom_killed", resources=needs
     )
     assert made["available"] == "a limit of 64 MiB"
-    assert "allocations.one.resources.ram.size" in made["hint"]
+    assert "give one more memory (resources.ram.size)" in made["hint"]
     assert (
         build_failure_reason(subject="a.b", peer="", deployment="", cause="exit_code", exit_code=3)[
             "available"

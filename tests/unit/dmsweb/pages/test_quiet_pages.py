@@ -8,12 +8,16 @@ from types import SimpleNamespace
 import pytest
 from django.utils import timezone
 
+from capabilities.rules.statements import PlainText
 from deployments.models import Deployment
 from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
 from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.rules.events import EventKind
-from deployments.rules.failures import Cause, describe_allocation_failure
+from deployments.rules.failures import Cause
 from deployments.spec.translate import compose_fields, translate_compose
+from deployments.statements.failures import ServiceFailed, build_end_cause
+from deployments.statements.requests import DeploymentStartRequested
+from deployments.statements.status import Stopping
 from node.outside import OUTSIDE
 from tests.support.require import ROOT
 from tests.support.web.deployments import end_deployment, start_deployment
@@ -26,7 +30,9 @@ def unmeasured(monkeypatch):
 
 
 def test_failure_descriptions_contain_the_word_failed_at_most_once():
-    assert not [cause for cause in Cause if describe_allocation_failure("web", cause).count("failed") > 1]
+    assert not [
+        cause for cause in Cause if str(ServiceFailed("web", build_end_cause(cause))).count("failed") > 1
+    ]
 
 
 @pytest.mark.parametrize("cause", ["exit_code", "start_failed", "oom_killed"])
@@ -43,12 +49,12 @@ def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
 
 def test_recurring_events_are_listed_again():
     lines = [
-        (EventKind.START, "started by bob"),
-        (EventKind.STATUS, "stopping: too late"),
-        (EventKind.ALLOCATION, "web stopped"),
-        (EventKind.STATUS, "too late"),
+        (EventKind.START, DeploymentStartRequested("bob")),
+        (EventKind.STATUS, Stopping(PlainText("too late"))),
+        (EventKind.ALLOCATION, PlainText("web stopped")),
+        (EventKind.STATUS, PlainText("too late")),
     ]
-    events = [SimpleNamespace(kind=kind, text=text) for kind, text in lines]
+    events = [SimpleNamespace(kind=kind, statement=statement) for kind, statement in lines]
     assert drop_repeated_events(events * 2, has_one_allocation=True) == events[:3] * 2
 
 

@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from capabilities.services import revoke_issued_token
 from deployments.access.exec.rules import SshCommand
 from deployments.access.exec.services import EXEC
@@ -416,7 +417,7 @@ async def test_ssh_client_gets_the_reason_its_command_was_killed(session, monkey
     if changes:
         await Allocation.objects.aupdate(**changes)
     else:
-        await sync_to_async(request_deployment_stop)(session.allocation.deployment, reason)
+        await sync_to_async(request_deployment_stop)(session.allocation.deployment, PlainText(reason))
     monkeypatch.setattr(played, "wait", lambda: 137)
     played.output.put(None)
     assert reason in (await receive_message(opened))["error"]["detail"]

@@ -173,8 +173,8 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Lo
     assert controls(there) == ["restart", "shutdown"]
     texts = list(DeploymentEvent.objects.filter(allocation=row).values_list("text", flat=True))
     assert texts == [
-        "alice asked to restart here.one",
-        "alice asked to stop here.one",
+        "alice asked to restart one",
+        "alice asked to stop one",
     ]
     with pytest.raises(Refusal, match="it is being stopped"):
         request_allocation_stop(row, actor="did:key:x", name="alice")

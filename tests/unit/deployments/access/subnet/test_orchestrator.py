@@ -23,6 +23,7 @@ from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.rules import states
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.submission.services import list_submission_warnings
 from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node
@@ -213,7 +214,7 @@ def test_keys_are_deleted_at_the_end_and_a_restart_keeps_the_addresses(
 ) -> None:
     deployment = machines.settle(submitted(nodes))
     before = plan()
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     assert machines.settle(deployment).status == states.COMPLETED
     assert (Router.objects.count(), Subnet.objects.get().reports) == (0, {})
     assert [(one.public_key, one.endpoints) for one in plan().members] == [(None, ())] * 2
@@ -232,7 +233,7 @@ def test_restarted_allocation_waits_a_limited_time_for_the_private_network(
 
     deployment = machines.settle(submitted(nodes))
     assert waiting() == {""}
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     start_ended_deployment(machines.settle(deployment).pk, actor="", name="alice", now=timezone.now())
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     machines.settle(deployment, start=False)

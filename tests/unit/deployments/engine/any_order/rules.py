@@ -174,7 +174,7 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
         }
         assert all(instance.current for instance in facts.instances if instance.key in running)
         if others := [instance.key for instance in facts.active if facts.is_outdated(instance)]:
-            assert "going back has failed" in facts.reason or broken, f"{others} have another version"
+            assert "going back has failed" in str(facts.reason) or broken, f"{others} have another version"
 
 
 def sites_hold_what_is_wanted(network: Network, deployment: Orchestrated) -> None:

@@ -19,6 +19,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
+from deployments.statements.requests import StopRequested
 from tests.support import reports
 from tests.support.deployments import factories
 from tests.support.deployments.manual_update import UpdatingDeployment
@@ -85,7 +86,7 @@ def test_dependency_conditions_still_apply_after_an_engine_restart() -> None:
 @pytest.mark.django_db
 def test_allocation_stops_after_its_dependents() -> None:
     deployment = running()
-    request_deployment_stop(deployment, "asked for")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     turns = []
     while rows := [row for row in deployment.allocations.all() if reports.get_due_instance(row.pk)]:

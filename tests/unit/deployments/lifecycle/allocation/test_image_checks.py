@@ -100,7 +100,7 @@ def test_image_check_without_dependents_delays_nothing() -> None:
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert tell(deployment, "slow", "unhealthy") == states.RUNNING
     deployment_advance(deployment.pk)
-    assert Deployment.objects.get(pk=deployment.pk).reason == "here.slow is unhealthy"
+    assert Deployment.objects.get(pk=deployment.pk).reason == "slow is unhealthy"
 
 
 @pytest.mark.django_db

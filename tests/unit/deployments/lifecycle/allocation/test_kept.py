@@ -17,6 +17,7 @@ from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.placement.quota.services import set_quota, sum_quota_usage
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import list_file_digests_in_use
 from deployments.storage.image.selectors import collect_image_references
 from node.machine.rules.hardware import GpuUse
@@ -74,7 +75,7 @@ def leaves(row: Allocation, size_bytes: int) -> None:
 
 
 def stop(deployment: Deployment) -> None:
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     leaves(deployment.allocations.get(), 3 * GIB)
     assert deployment_advance(deployment.pk) == states.COMPLETED

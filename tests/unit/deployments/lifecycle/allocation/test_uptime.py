@@ -16,6 +16,7 @@ from deployments.lifecycle.allocation.services.uptime import mark_allocations_up
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from tests.support.deployments import factories
 from tests.support.reports import get_due_instance
 
@@ -69,7 +70,7 @@ def test_service_that_exits_before_it_is_up_returns_deployment_to_provisioning()
         deployment_advance(deployment.pk)
         found = again(deployment)
         assert found.status == states.PROVISIONING
-        assert found.reason.startswith(f"here.web has ended {turn} time")
+        assert found.reason.startswith(f"web has ended {turn} time")
         assert "exit code: as reported" in found.reason
         restart(deployment)
         assert (again(deployment).status, again(deployment).reason) == (states.PROVISIONING, found.reason)
@@ -101,7 +102,7 @@ def test_service_with_a_health_check_is_up_once_it_is_healthy() -> None:
     (checked,) = list_monitored_attempts(deployment.allocations.get().node_id)
     record_health_result(checked, state="unhealthy", failures=3, detail="not well")
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert again(deployment).reason == "here.web is unhealthy"
+    assert again(deployment).reason == "web is unhealthy"
 
 
 def test_deadline_does_not_fail_a_service_with_unlimited_restarts() -> None:
@@ -116,7 +117,7 @@ def test_failed_stay_down_service_is_reported_while_the_others_run() -> None:
     deployment = begun(web=factories.make_allocation("service"), other=service())
     assert factories.report_ended(deployment.allocations.get(name="web"), "exit_code", 3)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert again(deployment).reason == "here.web failed with exit code: as reported"
+    assert again(deployment).reason == "web failed with exit code: as reported"
 
 
 def test_manual_restart_does_not_count_as_an_early_exit() -> None:
@@ -132,7 +133,7 @@ def test_service_stopped_during_backoff_is_not_shown_as_restarting() -> None:
     deployment = begun(web=service())
     assert factories.report_ended(deployment.allocations.get(), "exit_code", 3)
     assert deployment.allocations.get().restart_why
-    request_deployment_stop(deployment, "shut down")
+    request_deployment_stop(deployment, StopRequested("alice"))
     deployment_advance(deployment.pk)
     assert factories.report_ended(deployment.allocations.get(), "stopped")
     deployment_advance(deployment.pk)

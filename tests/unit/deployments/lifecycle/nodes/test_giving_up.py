@@ -14,6 +14,7 @@ from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from dmsweb.accounts.services import create_user
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Onboarding, Reservation
@@ -119,7 +120,7 @@ def test_stopped_project_starts_elsewhere_once_its_machine_is_given_up(two, root
     host, further = two
     mark_node_draining(host, reason="", actor="", now=timezone.now())
     deployment = deploy(host)
-    request_deployment_stop(deployment, "enough")
+    request_deployment_stop(deployment, StopRequested("alice"))
     run_until_settled(deployment)
     clear_node_draining(host, actor="")
     mark_lost(further)

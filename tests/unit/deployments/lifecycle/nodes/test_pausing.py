@@ -16,6 +16,7 @@ from deployments.operations.move.services import move_deployment
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
@@ -96,7 +97,7 @@ def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
     own = deploy(node, make_service_ensemble(game=make_service(cores=2)))
     ask_again(paused)
     assert list_states(paused) == ["paused"]
-    request_deployment_stop(own, "done")
+    request_deployment_stop(own, StopRequested("alice"))
     run_until_settled(own)
     ask_again(paused)
     assert list_states(paused) == ["running"]
@@ -148,7 +149,7 @@ def test_update_that_cannot_be_placed_keeps_the_paused_containers(node, paused):
 @pytest.mark.parametrize("whole", [True, False])
 def test_stopping_paused_work_ends_its_wait_for_the_machine(node, paused, whole):
     if whole:
-        request_deployment_stop(paused, "enough")
+        request_deployment_stop(paused, StopRequested("alice"))
     else:
         request_allocation_stop(paused.allocations.get(), actor="", name="alice")
     clear_node_draining(node, actor="")

@@ -19,6 +19,7 @@ from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.lifecycle.notice import events
 from deployments.models import Deployment, DeploymentEvent
 from deployments.services.stop import request_deployment_stop, stop_overdue_deployments
+from deployments.statements.requests import StopRequested
 from deployments.statements.service_notices import LargestDiskUse
 from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
@@ -120,7 +121,7 @@ def test_stop_is_notified_unless_the_owner_requested_it(site: LocalSite, who: st
     else:
         request_allocation_stop(row.allocations.get(), actor=asker.did, name=who)
     updates.run_until_settled(row)
-    cause = "shutdown asked for by root" if whole else "root asked to stop here.one"
+    cause = "stop asked for by root" if whole else "root asked to stop one"
     assert row.completed_at is not None
     assert list_notices() == ([] if who == "person" else [f"ended: job was stopped. Cause: {cause}."])
 
@@ -132,7 +133,7 @@ def test_time_limit_stop_is_notified_even_after_an_earlier_stop_by_the_owner(
     site: LocalSite, kind: str, title: str
 ) -> None:
     row = start_job(site, make_single_ensemble(kind) | {"max_runtime": "1h"})
-    request_deployment_stop(row, "enough", actor=site.person.did)
+    request_deployment_stop(row, StopRequested("alice"), actor=site.person.did)
     updates.run_until_settled(row)
     invoke(identity=site.person, path="/dms/node/deployment/start", payload={"ID": row.pk}, source="web")
     updates.run_until_settled(row)
@@ -223,8 +224,8 @@ def test_queued_deployment_is_notified_when_it_gets_placed(site: LocalSite, canc
     row = start_job(site, make_single_ensemble(), queue=True)
     assert row.queued_at is not None
     if cancelled:
-        request_deployment_stop(row, "cancelled", actor=site.person.did)
-    request_deployment_stop(first, "enough", actor=site.root.did)
+        request_deployment_stop(row, StopRequested("alice"), actor=site.person.did)
+    request_deployment_stop(first, StopRequested("alice"), actor=site.root.did)
     updates.run_until_settled(first)
     deployment_advance(row.pk, has_room=True)
     updates.run_until_settled(row)

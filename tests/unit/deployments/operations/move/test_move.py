@@ -25,6 +25,7 @@ from deployments.operations.change.services import build_version_change
 from deployments.operations.move.services import move_deployment, plan_move
 from deployments.rules.states import TransferState
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.transfer.services import abort_transfer, set_transfer_state, start_transfer
 from deployments.storage.volume.leftovers import list_leftover_volumes
 from node.backup.models import Snapshot
@@ -174,7 +175,7 @@ def test_move_is_undone_if_its_work_failed_meanwhile(here: Node) -> None:
     factories.report_ended(row.allocations.get(), "exit_code", 1)
     run_until_settled(row)
     assert state(row) == ("Failed", "undone") and volumes() == {here}
-    assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
+    assert row.updates.get().reason.startswith("nothing is left to move: db failed")
 
 
 def test_failed_move_copies_data_written_at_the_target_back(here: Node) -> None:
@@ -232,7 +233,7 @@ def test_stopping_a_move_after_the_target_has_run_keeps_the_target_copy(here: No
     copied()
     deployment_advance(row.pk)
     run_worker_step(row)
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     run_until_settled(row)
     assert volumes() == {here, there}
     assert Volume.objects.order_by("-mounted_at").exclude(mounted_at=None)[0].node == there
@@ -333,7 +334,7 @@ def test_a_move_may_follow_an_update_whose_old_instances_have_yet_to_end(here: N
     while deployment_advance(row.pk) and row.updates.get().state != "done":
         run_worker_step(row)
     row.refresh_from_db()
-    assert (row.status, row.reason) == ("Updating", "waiting for the end of the former here.web")
+    assert (row.status, row.reason) == ("Updating", "waiting for the end of the former web")
     move(row)
     assert places(row) == {"web": there}
 

@@ -14,6 +14,7 @@ from deployments.remote.services.parts import list_due_parts
 from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.sleep import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.models import Peer
 from tests.support.deployments.fake_provider import step_parts
 from tests.support.deployments.remote_pair import pair, release
@@ -26,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, database
 def put_to_sleep(pair, there):
     Peer.objects.update(version=SLEEP_SINCE)
     with transaction.atomic():
-        request_deployment_stop(pair, "it sleeps")
+        request_deployment_stop(pair, StopRequested("alice"))
         mark_asleep(pair, timezone.now())
     deployment_advance(pair.pk)
     there.status = "Completed"
@@ -36,7 +37,7 @@ def put_to_sleep(pair, there):
 
 def test_provider_is_informed_when_a_sleeping_deployment_is_stopped(pair, there):
     put_to_sleep(pair, there)
-    request_deployment_stop(pair, "enough")
+    request_deployment_stop(pair, StopRequested("alice"))
     due = find_due_part_message(pair.parts.get(), timezone.now())
     assert due is not None and "Asleep" not in due.payload
     step_parts(pair)
@@ -62,7 +63,7 @@ def test_giving_up_a_provider_warns_about_work_sleeping_there(pair, there):
 def test_provider_keeps_a_job_outside_its_hours(pair, there):
     Peer.objects.update(version=SLEEP_SINCE)
     with transaction.atomic():
-        request_deployment_stop(pair, "it is outside its hours")
+        request_deployment_stop(pair, StopRequested("alice"))
         set_off_hours(pair, timezone.now())
     deployment_advance(pair.pk)
     pair.refresh_from_db()

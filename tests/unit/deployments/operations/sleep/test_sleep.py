@@ -35,6 +35,7 @@ from deployments.pages.listing import load_deployment_listing
 from deployments.rules.sleep import InstanceActivity, is_busy
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble import parse_ensemble
+from deployments.statements.requests import StopRequested
 from deployments.submission.submitted_file import apply_site_defaults
 from node.actors.invocation import invoke
 from node.models import Node, Reservation
@@ -172,7 +173,7 @@ def test_wake_that_timed_out_in_the_queue_is_retried_on_next_use(site):
     rows.update(queue_until=earlier)
     run_until_settled(row)
     assert (row.status, row.sleeping) == ("Failed", True)
-    with pytest.raises(Refusal, match="cannot wake: not placed"):
+    with pytest.raises(Refusal, match="cannot wake: no machine fits"):
         wake_deployment(row)
     site.ask(site.bob, "shutdown", ID=other.pk)
     run_until_settled(other)
@@ -244,7 +245,7 @@ def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
         return lock(rows, **options)
 
     monkeypatch.setattr(QuerySet, "select_for_update", after_a_wake)
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     run_until_settled(row)
     assert row.events.filter(text="bob woke it").exists()
     assert (row.desired, row.asleep_at) == ("stop", None)

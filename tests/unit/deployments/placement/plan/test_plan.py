@@ -313,14 +313,14 @@ def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice)
     assert verbs(next_step(node, alice, "web")) == ["ask for bids for web"]
     assert rows() == before
     deployment_advance(deployment.pk)
-    assert next_step(node, alice, "web") == {"actions": [], "waits_for": ["the start of here.web"]}
+    assert next_step(node, alice, "web") == {"actions": [], "waits_for": ["the start of web"]}
     run_to_rest(deployment)
     assert next_step(node, alice, "web") == {"actions": [], "waits_for": []}
     new = factories.submit_ensemble(
         node, alice, factories.make_ensemble({"web": sized(1)}), replace_same=True
     )
     deployment_advance(new.pk)
-    assert next_step(node, alice, new.pk)["waits_for"] == ["the preparation of here.web"]
+    assert next_step(node, alice, new.pk)["waits_for"] == ["the preparation of web"]
     report_prepared(new.allocations.get())
     step = next_step(node, alice, new.pk)
     assert (verbs(step), step["waits_for"]) == (

@@ -82,7 +82,7 @@ def test_queued_deployment_shows_its_position_and_starts_when_capacity_is_free(
     first = deploy(node, owner, 1.5)
     assert status(first) == states.PROVISIONING
     second = deploy(node, owner, 2, queue=True)
-    assert second.reason == "queued: 2 cores wanted, 0.5 cores free"
+    assert second.reason == "waiting: 2 cores wanted, 0.5 cores free"
     waits_long(second)
     third = deploy(node, owner, 0.5, queue=True)
     kept = "the rest is kept for one, which waits for 2 cores"
@@ -103,7 +103,7 @@ def test_queued_deployment_shows_its_position_and_starts_when_capacity_is_free(
     assert second.deadline_at - deadline >= timedelta(hours=1)
     handle_freed_resources(node)
     assert status(third) == "queued"
-    assert third.reason == "queued: 0.5 cores wanted, 0 cores free"
+    assert third.reason == "waiting: 0.5 cores wanted, 0 cores free"
     end(node, second)
     handle_freed_resources(node)
     assert status(third) == states.PROVISIONING
@@ -113,13 +113,13 @@ def test_queue_reason_is_updated_while_waiting(node, owner) -> None:
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     waits, behind = deploy(node, owner, 2, queue=True), deploy(node, owner, 0.5, queue=True)
     waits_long(waits)
-    assert waits.reason == "queued: 2 cores wanted, 0 cores free"
+    assert waits.reason == "waiting: 2 cores wanted, 0 cores free"
     end(node, first)
     handle_freed_resources(node)
     assert (status(waits), status(behind)) == ("queued", "queued")
-    assert waits.reason == "queued: 2 cores wanted, 1 core free"
+    assert waits.reason == "waiting: 2 cores wanted, 1 core free"
     assert waits.reasons[0]["available"] == "1 core"
-    text = "queued: 0.5 cores wanted, 0 cores free; the rest is kept for one, which waits for 2 cores"
+    text = "waiting: 0.5 cores wanted, 0 cores free; the rest is kept for one, which waits for 2 cores"
     assert behind.reason == text
     end(node, second)
     handle_freed_resources(node)

@@ -16,6 +16,7 @@ from deployments.models import Bid, LendingPause
 from deployments.remote.lending.pauses import find_eviction_grace_s, list_pauses
 from deployments.remote.lending.selectors import load_lending_status
 from deployments.remote.lending.services import pause_lending, resume_lending
+from deployments.statements.pauses import OwnerTookMachineBack
 from dmsweb.cli.node.lending import count_seconds_until
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
@@ -77,6 +78,7 @@ def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
 
     report = site.report()["two", 1]
     assert report.interruption == "evicted" and "has taken it back until" in report.given_back
+    assert isinstance(report.stop_reason, OwnerTookMachineBack) and report.stop_reason.machine == node.name
     assert find_eviction_grace_s(site.row("two"), timezone.now()) == 60
     assert find_eviction_grace_s(own.allocations.get(), timezone.now()) == math.inf
     assert deployment_advance(own.pk) == "Running"

@@ -29,6 +29,7 @@ from deployments.rules import states
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.backup.selectors import list_volumes_to_back_up
 from deployments.storage.backup.services import set_backup_exclusion
 from deployments.storage.recovery.services import discard_orphaned_recoveries
@@ -180,7 +181,7 @@ def test_service_starts_from_the_newest_backups_once_all_are_restored_and_report
     step(row)
     of_data, of_logs = restores()
     assert (of_data.snapshot, of_data.target) == (newest.restic_id, lab.second)
-    assert row.reason == f"restoring the volumes of here on {lab.second.name} from their backups"
+    assert row.reason == f"restoring the volumes of the workload on {lab.second.name} from their backups"
     finish(of_data)
     step(row)
     assert (runs_on(row), names_on(lab.first), restores()) == ([], ["data", "logs"], [of_logs])
@@ -204,11 +205,11 @@ def test_old_volume_of_a_returned_machine_is_never_reused_and_outlives_the_deplo
     change_ensemble(row, database("data", execution={"type": "process", "cmd": ["other"]}))
     step(row)
     assert runs_on(row) == [lab.second]
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     step(row)
     lab.start(row)
     assert runs_on(row) == [lab.second]
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     step(row)
     assert [left.volume.node for left in list_leftover_volumes(row, [row.pk], lab.owner)] == [lab.second]
     assert runs_on(lab.deploy(database("data"), name="later")) == [lab.second]
@@ -368,7 +369,7 @@ def test_restore_waits_while_other_work_may_still_write_to_the_old_volume(lab: L
     row = lab.deploy(database("data"))
     backdate_loss(lab.first)
     if stopped:
-        request_deployment_stop(other, "enough")
+        request_deployment_stop(other, StopRequested("alice"))
     step(other)
     step(row)
     assert (runs_on(row), restores()) == ([], [])
@@ -378,7 +379,7 @@ def test_restore_waits_while_other_work_may_still_write_to_the_old_volume(lab: L
 def test_other_deployments_follow_a_shared_volume_which_is_restored_once(lab: Lab) -> None:
     lab.volume("data")
     stopped = lab.deploy(database("data", word="stay_down"), name="stopped")
-    request_deployment_stop(stopped, "enough")
+    request_deployment_stop(stopped, StopRequested("alice"))
     step(stopped)
     rows = [lab.deploy(database("data"), name=name) for name in ("a", "b")]
     backdate_loss(lab.first)
@@ -400,7 +401,7 @@ def test_a_stop_ends_the_restore_and_a_start_begins_it_again(lab: Lab, launching
         backdate_loss(lab.first)
     row = lab.deploy(database("data")) if launching else lab.lost("data")
     finish(restores()[0])
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     step(row)
     assert (row.status, names_on(lab.first), names_on(lab.second)) == (states.COMPLETED, ["data"], [])
     Volume.objects.filter(delete_wanted=True).delete()
@@ -416,7 +417,7 @@ def test_service_stopped_or_asleep_at_the_loss_starts_from_its_backup_without_ti
 ) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
-    request_deployment_stop(row, "enough")
+    request_deployment_stop(row, StopRequested("alice"))
     if asleep:
         mark_asleep(row, timezone.now())
     step(row)
@@ -477,7 +478,7 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
     row = lab.deploy(database("data"))
     if not confirmed:
         backdate_loss(lab.first)
-    request_deployment_stop(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, StopRequested("alice"), actor=lab.owner.did)
     step(row)
     assert row.outcome == ("stopped" if confirmed else "unconfirmed")
     backdate_loss(lab.first)
@@ -491,7 +492,7 @@ def test_timeline_does_not_claim_that_a_given_up_machine_confirmed_the_stop(lab:
     lab.volume("data")
     row = lab.deploy(database("data"))
     backdate_loss(lab.first)
-    request_deployment_stop(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, StopRequested("alice"), actor=lab.owner.did)
     step(row)
     give_up(lab)
     assert row.events.latest("pk").text == f"it counts as stopped, because {lab.first.name} was given up"
@@ -507,7 +508,7 @@ def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_
     row = lab.deploy(database(*volumes, word=word))
     if runs_on(row) == [lab.second]:
         lab.first, lab.second = lab.second, lab.first
-    request_deployment_stop(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, StopRequested("alice"), actor=lab.owner.did)
     step(row)
     backdate_loss(lab.first)
     give_up(lab)
@@ -521,7 +522,7 @@ def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(l
     tree["allocations"]["db"]["execution"]["keep_container"] = True
     row = lab.deploy(tree)
     [machine] = runs_on(row)
-    request_deployment_stop(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, StopRequested("alice"), actor=lab.owner.did)
     step(row)
     Onboarding.objects.filter(node=machine).delete()
     mark_node_offline(machine, timezone.now())

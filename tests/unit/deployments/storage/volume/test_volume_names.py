@@ -18,6 +18,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.names import VOLUME
 from deployments.spec.translate import translate_compose
 from deployments.spec.translate.storage.mounts import derive_unique_volume_name
+from deployments.statements.requests import StopRequested
 from deployments.storage.volume.descriptions import describe_volumes
 from node.models import Node
 from tests.support.deployments import factories
@@ -45,7 +46,7 @@ def mounted(node: Node, owner: Identity, *services: str, project: str = "shop") 
     assert text is not None
     row: Deployment = factories.submit_ensemble(node, owner, text)  # type: ignore[arg-type]
     deployment_advance(row.pk)
-    request_deployment_stop(row, "shut down")
+    request_deployment_stop(row, StopRequested("alice"))
     return dict(row.allocations.values_list("name", "spec__volume__0__src"))
 
 
@@ -140,5 +141,5 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     submit("shop", ":ro")
     submit("another")
     submit("shop", by=factories.make_owner("bob"))
-    request_deployment_stop(first, "shut down")
+    request_deployment_stop(first, StopRequested("alice"))
     submit("shop")

@@ -19,6 +19,7 @@ from deployments.placement.plan.services import plan_placement
 from deployments.rules import states
 from deployments.rules.reasons import VOLUME_HERE
 from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
 from deployments.storage.volume.descriptions import describe_volumes
 from deployments.storage.volume.homes import build_deployment_bid_request
 from deployments.storage.volume.removal import delete_volume
@@ -83,7 +84,7 @@ def test_refusal_names_the_volume_node_when_that_node_is_full(three: tuple[Node,
     refused = deployed(three[0], owner, database())
     told = {reason["peer"]: reason["message"] for reason in refused.reasons}
     assert told[three[1].name] == f"its volumes are on the machine {three[2].name}"
-    request_deployment_stop(refused, "given up")
+    request_deployment_stop(refused, StopRequested("alice"))
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
 
 

@@ -29,6 +29,7 @@ from deployments.models import Allocation, Deployment
 from deployments.operations.cleanup import removal
 from deployments.rules import states
 from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
+from deployments.statements.requests import StopRequested
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.machine.rules.instances import to_public_allocation_id
 from node.machine.services import ledger
@@ -202,7 +203,7 @@ class Site:
     def cancel(self, key: str) -> None:
         """A person shuts a deployment down."""
         self.tell(key, "cancel")
-        request_deployment_stop(Deployment.objects.get(pk=key), "shut down")
+        request_deployment_stop(Deployment.objects.get(pk=key), StopRequested("alice"))
         self.told.cancelled.add(key)
 
     def by_hand(self, row: Allocation, verb: str) -> None:

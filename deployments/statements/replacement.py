@@ -1,0 +1,317 @@
+"""Why instances are retired or replaced."""
+
+from __future__ import annotations
+
+from capabilities.rules.statements import Statement, statement
+from deployments.rules.failures import Cause
+from deployments.statements.groups import format_group_names
+from deployments.statements.lists import format_names
+
+
+@statement("services_retired")
+class ServicesRetired(Statement):
+    """Instances stop for good. `cause` is set if that is because of their machines."""
+
+    services: tuple[str, ...]
+    machines: tuple[str, ...]
+    reason: Statement
+    cause: Cause | None = None
+    is_standby: bool = False
+
+    def describe(self) -> str:
+        services = format_names(self.services)
+        if self.is_standby:
+            services = f"the standby of {services}"
+        if isinstance(self.reason, VersionChanged):
+            return f"the new version replaces {services}"
+        return f"{self.reason}: stopping {services}"
+
+
+@statement("starting_beside")
+class StartingBeside(Statement):
+    """New instances start while the old ones serve."""
+
+    services: tuple[str, ...]
+
+    def describe(self) -> str:
+        return f"starting {format_names(self.services)} beside what it replaces"
+
+
+@statement("container_files_lost")
+class ContainerFilesLost(Statement):
+    """Kept containers are removed although their version is unchanged."""
+
+    services: tuple[str, ...]
+
+    def describe(self) -> str:
+        return (
+            f"{format_names(self.services)}: files outside of volumes do not follow into the next container"
+        )
+
+
+@statement("stopping_predecessor")
+class StoppingPredecessor(Statement):
+    """A new deployment stops the one that it replaces."""
+
+    name: str
+    deployment_id: str
+    reason: Statement
+
+    def describe(self) -> str:
+        return f"stopping {self.name} ({self.deployment_id[:8]}): {self.reason}"
+
+
+@statement("successor_prepared")
+class SuccessorPrepared(Statement):
+    """An instance makes way. `obstacle` is why its successor cannot run beside it."""
+
+    obstacle: Statement | None = None
+
+    def describe(self) -> str:
+        return "the new one is prepared" + (f", and {self.obstacle}" if self.obstacle else "")
+
+
+@statement("successor_starts")
+class SuccessorStarts(Statement):
+    """A paused instance makes way."""
+
+    def describe(self) -> str:
+        return "the new one starts"
+
+
+@statement("successor_up")
+class SuccessorUp(Statement):
+    """An instance has served until its successor worked."""
+
+    def describe(self) -> str:
+        return "the new one is up"
+
+
+@statement("version_changed")
+class VersionChanged(Statement):
+    """An instance is outdated."""
+
+    def describe(self) -> str:
+        return "the deployment has another version by now"
+
+
+@statement("removed_from_version")
+class RemovedFromVersion(Statement):
+    """The desired version lacks the service."""
+
+    def describe(self) -> str:
+        return "the version does not have it"
+
+
+@statement("prepared_anew")
+class PreparedAnew(Statement):
+    """An ended instance cannot start before the deployment that it replaces has ended."""
+
+    def describe(self) -> str:
+        return "it has to be prepared while the former version runs"
+
+
+@statement("machine_full")
+class MachineFull(Statement):
+    """A waking instance looks for another machine."""
+
+    def describe(self) -> str:
+        return "its machine has no capacity for it"
+
+
+@statement("update_ended")
+class UpdateEnded(Statement):
+    """A new instance has outlived its update."""
+
+    def describe(self) -> str:
+        return "its update has ended"
+
+
+@statement("update_held_back")
+class UpdateHeldBack(Statement):
+    """A paused update does not need a new instance."""
+
+    def describe(self) -> str:
+        return "the update is paused"
+
+
+@statement("blocker_stays")
+class BlockerStays(Statement):
+    """A new instance waits for the end of one that is wanted again."""
+
+    def describe(self) -> str:
+        return "what it waits for stays by now"
+
+
+@statement("predecessor_restarted")
+class PredecessorRestarted(Statement):
+    """Two instances would store results under the same attempt."""
+
+    def describe(self) -> str:
+        return "what it replaces has started again"
+
+
+@statement("predecessor_stopped")
+class PredecessorStopped(Statement):
+    """A stopped service needs no new instance."""
+
+    def describe(self) -> str:
+        return "somebody has stopped what it replaces"
+
+
+@statement("preparation_failed")
+class PreparationFailed(Statement):
+    """A new instance has ended before its start."""
+
+    def describe(self) -> str:
+        return "it could not be prepared"
+
+
+@statement("no_update_watches")
+class NoUpdateWatches(Statement):
+    """Only an update runs two instances of a service at once."""
+
+    def describe(self) -> str:
+        return "no update watches it"
+
+
+@statement("volumes_copied_between")
+class VolumesCopiedBetween(Statement):
+    """A move with volumes stops the old instance first."""
+
+    def describe(self) -> str:
+        return "the volumes are copied in between"
+
+
+@statement("group_changes_machine")
+class GroupChangesMachine(Statement):
+    """The services of a group never run on two machines."""
+
+    def describe(self) -> str:
+        return "its group changes its machine"
+
+
+@statement("group_moves")
+class GroupMoves(Statement):
+    """An ended instance moves with the others of its group."""
+
+    def describe(self) -> str:
+        return "its group moves"
+
+
+@statement("volumes_restored_elsewhere")
+class VolumesRestoredElsewhere(Statement):
+    """The other services that use the volumes move, too."""
+
+    def describe(self) -> str:
+        return "its volumes were restored on another machine"
+
+
+@statement("group_has_moved")
+class GroupHasMoved(Statement):
+    """An ended instance follows the others of its group."""
+
+    group: str
+
+    def describe(self) -> str:
+        return f"the rest of {format_group_names([self.group])} has moved"
+
+
+@statement("group_stays")
+class GroupStays(Statement):
+    """A new instance is on another machine than the others of its group."""
+
+    group: str
+    machine: str
+
+    def describe(self) -> str:
+        return f"the rest of {format_group_names([self.group])} stays on {self.machine}"
+
+
+@statement("never_ran_there")
+class NeverRanThere(Statement):
+    """An instance has no volumes on its machine to start with."""
+
+    machine: str
+
+    def describe(self) -> str:
+        return f"it has never run on {self.machine}"
+
+
+@statement("replica_failed")
+class ReplicaFailed(Statement):
+    """The replicas of a group stop together."""
+
+    service: str
+
+    def describe(self) -> str:
+        return f"{self.service}, a replica of its group, has failed"
+
+
+@statement("replicas_restart_after_failure")
+class ReplicasRestartAfterFailure(Statement):
+    """The replicas of a group restart together."""
+
+    failure: Statement
+
+    def describe(self) -> str:
+        return f"{self.failure}; its group starts again"
+
+
+@statement("replicas_restart_with")
+class ReplicasRestartWith(Statement):
+    """The replicas of a group restart, because one of them gets a new instance."""
+
+    service: str
+
+    def describe(self) -> str:
+        return f"its group starts again with {self.service}"
+
+
+@statement("earlier_release")
+class EarlierRelease(Statement):
+    """A site of a release before 0.3 cannot change a part."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} runs an earlier release"
+
+
+@statement("earlier_release_stops_first")
+class EarlierReleaseStopsFirst(Statement):
+    """An update stops everything on a site of a release before 0.3."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"the update is stop-first: {self.site} runs an earlier release"
+
+
+@statement("earlier_release_dropped_part")
+class EarlierReleaseDroppedPart(Statement):
+    """A site of a release before 0.3 cannot start an ended instance."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} runs an earlier release, which has let its part go"
+
+
+@statement("earlier_release_prepares_nothing")
+class EarlierReleasePreparesNothing(Statement):
+    """A replacement is not prepared on sites of releases before 0.3."""
+
+    sites: tuple[str, ...]
+
+    def describe(self) -> str:
+        sites = format_names(self.sites)
+        return f"the replacement is stop-first: {sites} runs an earlier release, which prepares nothing"
+
+
+@statement("earlier_release_lends_nothing")
+class EarlierReleaseLendsNothing(Statement):
+    """A site of a release before 0.3 does not count a predecessor's capacity as free."""
+
+    def describe(self) -> str:
+        return "the replacement is stop-first: a site of an earlier release has capacity only afterwards"

@@ -1,0 +1,166 @@
+"""Updates to another version, and why they pause or go back."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from capabilities.rules.statements import Statement, statement
+from deployments.rules.states import UpdateState
+from deployments.statements.failures import EndCause
+from node.pages.rules.formats import format_time_span
+
+UPDATE_SENTENCES: Final = {
+    UpdateState.ROLLING: "the update to version {version} goes on",
+    UpdateState.PAUSED: "the update to version {version} waits for promote",
+    UpdateState.HALTED: "the update to version {version} is paused",
+    UpdateState.UNDOING: "version {version} has failed, going back to version {previous}",
+    UpdateState.CANCELLING: "version {version} is cancelled, going back to version {previous}",
+    UpdateState.DONE: "version {version} is up",
+    UpdateState.UNDONE: "back at version {previous}",
+    UpdateState.CANCELLED: "back at version {previous}",
+    UpdateState.SUPERSEDED: "version {version} is superseded",
+}
+
+
+@statement("version_applied")
+class VersionApplied(Statement):
+    """A person makes a version the desired one."""
+
+    person: str
+    version: int
+    note: str = ""
+
+    def describe(self) -> str:
+        return f"{self.person} applied version {self.version}" + (f": {self.note}" if self.note else "")
+
+
+@statement("update_state_changed")
+class UpdateStateChanged(Statement):
+    """An update has reached a state. `reason` is left out if an earlier event has it."""
+
+    state: UpdateState
+    version: int
+    previous: int
+    reason: Statement | None = None
+
+    def describe(self) -> str:
+        text = UPDATE_SENTENCES[self.state].format(version=self.version, previous=self.previous)
+        return f"{text}: {self.reason}" if self.reason else text
+
+
+@statement("updating")
+class Updating(Statement):
+    """An update replaces instances."""
+
+    version: int
+
+    def describe(self) -> str:
+        return f"updating to version {self.version}"
+
+
+@statement("update_paused")
+class UpdatePaused(Statement):
+    """An update waits for a person's decision."""
+
+    version: int
+    reason: Statement | None
+
+    def describe(self) -> str:
+        return f"the update to version {self.version} is paused" + (f": {self.reason}" if self.reason else "")
+
+
+@statement("going_back")
+class GoingBack(Statement):
+    """An update is rolled back."""
+
+    version: int
+    reason: Statement | None
+
+    def describe(self) -> str:
+        return f"going back to version {self.version}" + (f": {self.reason}" if self.reason else "")
+
+
+@statement("update_waits")
+class UpdateWaits(Statement):
+    """An update is under way, and waits for the results of a job."""
+
+    progress: Statement
+    obstacle: Statement
+
+    def describe(self) -> str:
+        return f"{self.progress}: {self.obstacle}"
+
+
+@statement("canaries_up")
+class CanariesUp(Statement):
+    """An update pauses as it was asked to."""
+
+    def describe(self) -> str:
+        return "its canaries are up"
+
+
+@statement("promoted")
+class Promoted(Statement):
+    """A person lets an update continue past its canaries."""
+
+    person: str
+
+    def describe(self) -> str:
+        return f"promoted by {self.person}"
+
+
+@statement("stopped_during_update")
+class StoppedDuringUpdate(Statement):
+    """An update is cancelled by the stop of its deployment."""
+
+    def describe(self) -> str:
+        return "the deployment was stopped"
+
+
+@statement("successor_completed")
+class SuccessorCompleted(Statement):
+    """The new instance of a service has exited with code 0."""
+
+    service: str
+
+    def describe(self) -> str:
+        return f"{self.service} has ended, although it is to replace a service that runs"
+
+
+@statement("ended_on_trial")
+class EndedOnTrial(Statement):
+    """A new instance has crashed. Without an `end_count`, one crash was too many."""
+
+    service: str
+    end_count: int | None = None
+    last_end: EndCause | None = None
+
+    def describe(self) -> str:
+        when = f"{self.end_count} times before it was up" if self.end_count else "while it was monitored"
+        text = f"{self.service} has ended {when}"
+        return f"{text}, most recently: {self.last_end}" if self.last_end else text
+
+
+@statement("update_timed_out")
+class UpdateTimedOut(Statement):
+    """An update has missed its progress deadline."""
+
+    limit_s: float
+    obstacle: Statement | None = None
+
+    def describe(self) -> str:
+        return (
+            f"not ready within {format_time_span(self.limit_s)}: {self.obstacle or 'it has made no progress'}"
+        )
+
+
+@statement("rollback_failed")
+class RollbackFailed(Statement):
+    """An update has failed for `reason`, and its rollback for `failure`."""
+
+    reason: Statement | None
+    failure: Statement
+
+    def describe(self) -> str:
+        text = f"going back has failed, too: {self.failure}"
+        return f"{self.reason}; {text}" if self.reason else text
