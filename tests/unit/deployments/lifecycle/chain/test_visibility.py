@@ -68,6 +68,8 @@ def test_the_timeline_names_a_private_predecessor_to_the_owner_and_stores_no_nam
     assert SECRET not in str([*Deployment.objects.filter(pk=second).values(), *job.events.values()])
     assert find_places_with_name(scene, scene.bob, second) == set()
     assert find_places_with_name(scene, scene.alice, second) >= {"info", "rest events", "export"}
+    owners_timeline = [event["text"] for event in scene.ask("info", ID=second)["Events"]]
+    assert not [text for text in owners_timeline if "the work that it wait" in text]
 
 
 def test_the_owner_reads_why_a_wait_failed_after_the_predecessor_is_deleted(scene):
