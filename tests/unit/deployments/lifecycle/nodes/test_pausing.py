@@ -116,7 +116,7 @@ def test_paused_work_does_not_block_allocations_that_can_move(node):
     for _ in range(3):
         ask_again(deployment)
     assert list_states(deployment) == ["paused", "terminated", "running"]
-    assert deployment.events.get(text__contains="do not follow").text.startswith("b.web:")
+    assert deployment.events.get(text__contains="do not follow").text.startswith("web:")
 
 
 @pytest.mark.parametrize("cause", ["move", "offboard"])
