@@ -323,7 +323,7 @@ def start_ended_deployment(
             transfer_publications(deployment, ensemble, replaces=False, now=now)
         for volume in describe_volumes(owner, ensemble, deployment.name):
             if not volume.exists:
-                record_timeline_event(deployment, EventKind.NOTICE, volume.sentence)
+                record_timeline_event(deployment, EventKind.NOTICE, volume.statement)
         discard_results_for_start(starting, resume)
         for row in starting:
             if row.desired != Desired.RETIRE:

@@ -39,6 +39,7 @@ from deployments.remote.lending.pauses import find_evicting_pauses
 from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
 from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, Cause
+from deployments.rules.progress import resolve_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -78,7 +79,7 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "started_at", "up_at",
-    "blocked_by", "blocked_reason", "leave_reason", "evicted",
+    "progress_kind", "blocked_by", "blocked_reason", "leave_reason", "evicted",
     "desired_reason", "desired_reason_code", "desired_reason_fields", "give_back_reason",
     "contract__ends_at", "contract__leave_at", "deployment_id",
     "interruption", "checkpoint", "checkpoint_due", "checkpoint_problem", "resume", "results_since", "owner__kind",
@@ -255,6 +256,7 @@ def _build_instances(
             health_detail=row.health_detail,
             early_ends=row.early_ends,
             progress=row.progress,
+            progress_kind=resolve_progress_kind(row.progress_kind, row.progress),
             cause=row.reason,
             detail=row.detail,
             exit_code=row.exit_code,

@@ -10,6 +10,7 @@ from uuid import UUID
 from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, derive_phase
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
+from deployments.rules.progress import ProgressKind
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -96,6 +97,7 @@ class Instance:
     health_detail: str = ""
     early_ends: int = 0
     progress: str = ""
+    progress_kind: ProgressKind = ProgressKind.WORKING
     cause: str = ""
     detail: str = ""
     exit_code: int | None = None

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import is_start_blocked
 from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
@@ -21,6 +20,7 @@ from deployments.rules.failures import (
     Cause,
     build_failure_reason,
 )
+from deployments.rules.progress import ProgressKind
 from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.rules.states import (
     EVICTIONS,
@@ -173,7 +173,7 @@ def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: 
         state = _describe_pending_state(instance)
         message = f"{instance.name} had not started: {state}"
         hint = f"{MORE_TIME_HINT}, or see what it waits for: {DMS} show {facts.id[:8]}"
-        if is_start_blocked(instance.progress):
+        if instance.progress_kind is ProgressKind.BLOCKED:
             state = "blocked"
             hint = f"fix what it waits for, and then run {DMS} start {facts.id[:8]}"
     elif instance.awaited_to_end:

@@ -10,7 +10,7 @@ from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.statements import PlainText, Statement
+from capabilities.rules.statements import Statement
 from deployments.access.open.cordons import read_cordons, write_cordons
 from deployments.access.open.routes import build_service_filter
 from deployments.access.open.traffic import INTERVAL_S, find_busy_instances, read_requests_in_flight
@@ -95,11 +95,8 @@ def autoscale_deployment(
         elif read_cordons(deployment, service):
             write_cordons(deployment, service, {})
         while after.copies != replicas:
-            reason = (
-                PlainText(deployment.reason[:FIELD_MAX])
-                if placed.get(service, replicas) < replicas
-                else _build_scale_reason(spec, load or 0, after.copies > replicas)
-            )
+            obstacle = deployment.reason_statement if placed.get(service, replicas) < replicas else None
+            reason = obstacle or _build_scale_reason(spec, load or 0, after.copies > replicas)
             try:
                 _set_replica_count(deployment, service, replicas, after.copies, reason, now)
                 break
