@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import time
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -12,7 +13,6 @@ from django.db.models import F
 from django.db.models.functions import Greatest
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules import gojson
 from deployments.access.subnet.provider import collect_router_reports
 from deployments.billing.cost.services.meter import list_spans_to_report
 from deployments.lifecycle.nodes.selectors import find_offline_time
@@ -38,7 +38,8 @@ class OutgoingJobReport:
     @property
     def digest(self) -> str:
         """A digest that is equal for reports with the same content."""
-        return hashlib.sha256(gojson.dumpb(self.state.wire() | {"Sequence": 0})).hexdigest()
+        content = json.dumps(self.state.wire() | {"Sequence": 0}, sort_keys=True)
+        return hashlib.sha256(content.encode()).hexdigest()
 
 
 def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
