@@ -117,7 +117,7 @@ def test_one_off_command_requires_only_the_conditions_of_its_service() -> None:
     _require_dependencies_ready(
         "setup", collect_dependency_conditions(ensemble, ensemble.allocations["setup"]), rows
     )
-    with pytest.raises(Refusal, match=r"here\.db, which is not ready"):
+    with pytest.raises(Refusal, match="depends on db, which is not ready"):
         _require_dependencies_ready(
             "web", collect_dependency_conditions(ensemble, ensemble.allocations["web"]), rows
         )
