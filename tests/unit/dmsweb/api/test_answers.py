@@ -20,6 +20,7 @@ STATEMENT_FIELDS = (
     "Entry.fields",
     "NoticeDocument.fields",
     ".reason_fields",
+    ".stop_reason_fields",
     ".ReasonFields",
 )
 # The members whose keys are free, by the reason.

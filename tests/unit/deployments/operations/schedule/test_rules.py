@@ -76,6 +76,6 @@ def test_every_due_time_is_reported_exactly_once(if_running, if_missed, late_s, 
     missed = len(times) - len(own)
     assert own == times[missed:]
     assert [due.at for due in found if due.state == "missed"] == [FIRST][:missed]
-    assert missed < 2 or f"and {missed - 1} more" in found[0].reason
+    assert missed < 2 or f"and {missed - 1} more" in str(found[0].reason)
     if if_running is not IfRunning.REPLACE:
         assert waiting + sum(due.state == "waiting" for due in found) <= NUMBERS.schedule_waiting_max
