@@ -86,8 +86,6 @@ class DeploymentRow:
     # The resources that it needs until it ends.
     needed: Resources | None = None
     public: Sequence[Publication] = ()
-    # The names of its ensemble nodes that have allocations.
-    groups: frozenset[str] = frozenset()
 
     @property
     def shown(self) -> str:
@@ -184,13 +182,12 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
     queue = compute_queue_ranks(deployments)
     places: dict[str, set[str]] = {}
     elsewhere: dict[str, set[str]] = {}
-    groups: dict[str, set[str]] = {}
     names = SiteNames()
     public = group_publications(keys)
     grouped = (
         Allocation.objects.filter(deployment__in=keys, current=True)
         .order_by()
-        .values("deployment_id", "ensemble_node", "node__name", "node__site", "status")
+        .values("deployment_id", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))
     )
     lost_parts = load_lost_parts([line["deployment_id"] for line in grouped if line["node__site"]])
@@ -199,7 +196,6 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
             line["status"] = "lost"
         status_counts = counts.setdefault(line["deployment_id"], {})
         status_counts[line["status"]] = status_counts.get(line["status"], 0) + line["count"]
-        groups.setdefault(line["deployment_id"], set()).add(line["ensemble_node"])
         place = _format_place(line["node__name"], names.name(line["node__site"]))
         places.setdefault(line["deployment_id"], set()).add(place)
         if line["node__site"]:
@@ -217,7 +213,6 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
             lost=counts.get(deployment.pk, {}).get("lost", 0),
             needed=sum_needed_resources(deployment),
             public=public.get(deployment.pk, ()),
-            groups=frozenset(groups.get(deployment.pk, ())),
         )
         for deployment in deployments
     ]

@@ -10,7 +10,7 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from capabilities.rules.statements import PlainText, Statement
+from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_event_columns
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
@@ -30,7 +30,7 @@ _event_batch: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", 
 def record_timeline_event(
     deployment: Deployment,
     kind: EventKind,
-    statement: Statement | str,
+    statement: Statement,
     *,
     allocation: Allocation | None = None,
     actor: str = "",
@@ -44,7 +44,7 @@ def record_timeline_event(
         deployment=deployment,
         allocation=allocation,
         kind=kind,
-        **build_event_columns(PlainText(statement) if isinstance(statement, str) else statement),
+        **build_event_columns(statement),
         actor=actor,
         data=data,
         news=news,

@@ -17,3 +17,9 @@ def is_unnamed_group(groups: Collection[str]) -> bool:
 def format_group_names(groups: Collection[str]) -> str:
     """Return the names of groups for a sentence, or "the workload" for the one that has a generated name."""
     return "the workload" if is_unnamed_group(groups) else ", ".join(groups)
+
+
+def format_subject(subject: str, default: str = "") -> str:
+    """Return a group, or a service as `group.service`, without a generated group name. `default` stands for none."""
+    group, _, service = subject.partition(".")
+    return service or default if group in GENERATED_GROUP_NAMES else subject

@@ -8,7 +8,6 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 if TYPE_CHECKING:
     from dmsweb.client.job import Job
@@ -48,7 +47,7 @@ class JobFailed(Refusal):
 
     def __init__(self, job: Job | JobArray, reason: str, *, stopped: bool = False, hint: str = "") -> None:
         summary = f"{job.name} ({job.id[:8]}) {'was stopped' if stopped else 'has failed'}"
-        detail = f"{summary}: {hide_inner_names(reason)}" if reason else summary
+        detail = f"{summary}: {reason}" if reason else summary
         super().__init__("job_stopped" if stopped else "job_failed", detail, status=409, hint=hint)
         self.job = job
 

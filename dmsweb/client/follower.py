@@ -32,7 +32,6 @@ from dmsweb.client.instances import (
 )
 from dmsweb.client.session import SiteSession
 from dmsweb.client.waiting import POLL_S, watch_site
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 # A slow consumer holds the readers of the logs back.
 QUEUE_SIZE = 64
@@ -266,7 +265,7 @@ class DeploymentFollower:
         deployment = snapshot.deployment
         if deployment["status"] in TERMINAL:
             return Waiting()
-        reason = hide_inner_names(deployment["reason"])
+        reason = deployment["reason"]
         live = [instance for instance in snapshot.current_instances if instance["status"] in UNENDED]
         if deployment.get("waits_for_machine") and live:
             return Waiting(reason, is_disconnected=True, machine=format_machine_name(live[0]))

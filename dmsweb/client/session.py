@@ -14,7 +14,6 @@ from deployments.access.logs.frames import Frame
 from deployments.access.open.rules import WAKING
 from dmsweb.client import answers
 from dmsweb.client.errors import SiteRefusal
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 if TYPE_CHECKING:
     from dmsweb.client.reporting import Reporter
@@ -58,7 +57,7 @@ class SiteSession(ABC):
                 if refusal.code != WAKING:
                     raise
                 if refusal.detail != last_detail:
-                    self.output.log(hide_inner_names(last_detail := refusal.detail))
+                    self.output.log(last_detail := refusal.detail)
             time.sleep(min(0.5 + (time.monotonic() - started_at) / 10, 15))
 
     @answers.of_whole

@@ -95,7 +95,6 @@ def overview(request: HttpRequest) -> HttpResponse:
         "totals": totals,
         "rows": table,
         "row_actions": build_row_actions(identity, table),
-        "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": list_managed_join_requests(identity)[:SHOWN],

@@ -35,7 +35,6 @@ from dmsweb.client.arrays import (
 )
 from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.waiting import watch_site
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from workers.storage.browse.flush import flush_folder
 
 UNENDED: Final = ("waiting", "queued", "running")
@@ -165,7 +164,7 @@ class ArrayFollower:
             sys.stderr.write(ERASE)
         if array["Reason"] not in ("", self._reason):
             self._reason = array["Reason"]
-            self.session.output.log(hide_inner_names(self._reason))
+            self.session.output.log(self._reason)
         if live:
             sys.stderr.write(replace_control_characters(text))
             sys.stderr.flush()
@@ -186,7 +185,7 @@ class ArrayFollower:
                         None,
                         (
                             f"{array['Name']} {array['State']}: {format_array_progress(array)}",
-                            hide_inner_names(array["Reason"]),
+                            array["Reason"],
                         ),
                     )
                 )

@@ -9,7 +9,6 @@ from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.output import Table, build_table
 from dmsweb.client import answers
 from dmsweb.client.arrays import format_array_progress
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 LIST: Final = "/dms/node/deployment/list/arrays"
 
@@ -24,7 +23,7 @@ def build_arrays_table(arrays: Sequence[answers.ArrayView]) -> Table:
             array["Owner"],
             format_array_progress(array),
             format_age(array["CreatedAt"]),
-            hide_inner_names(array["Reason"]),
+            array["Reason"],
         ]
         for array in arrays
     ]
@@ -38,7 +37,7 @@ def build_tasks_table(tasks: Sequence[answers.TaskView]) -> Table:
         [
             *(str(task["Index"]), task["State"], str(task["Tries"]), task["Machine"]),
             *([task["Values"][name] for name in names] or [task["Line"]]),
-            hide_inner_names(task["Reason"]),
+            task["Reason"],
         ]
         for task in tasks
     ]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from deployments.statements.groups import format_subject
 from dmsweb.cli.deployment.show import format_reason_sentence
 from dmsweb.client import answers
-from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10
@@ -68,7 +68,7 @@ def format_change_plan(plan: answers.ChangePlanResponse) -> Iterator[str]:
         yield from format_difference_lines(plan["Difference"])
         if plan["Stays"]:
             yield f"it keeps: {'; '.join(plan['Stays'])}"
-    yield from map(hide_inner_names, plan["Notes"])
+    yield from plan["Notes"]
     before, after = plan["PriceBefore"]["words"], plan["PriceAfter"]["words"]
     if not plan["Fits"]:
         yield "it does not fit now:"

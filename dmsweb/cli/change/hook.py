@@ -9,7 +9,6 @@ from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.pages.rules.states import get_state_label
 
 hook = create_command_group(
@@ -118,5 +117,5 @@ def _build_call_row(call: answers.HookCallEntry) -> list[str]:
         call["Event"],
         get_state_label(call["State"]),
         version,
-        hide_inner_names(call["Reason"]),
+        call["Reason"],
     ]

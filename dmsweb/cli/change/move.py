@@ -10,6 +10,7 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.rules.states import UPDATE_ENDED, UpdateState
+from deployments.statements.groups import format_subject
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.updates import confirm_discarding_files, print_failed_instance_log
 from dmsweb.cli.common.options import Seconds
@@ -19,7 +20,6 @@ from dmsweb.cli.deployment.project import deployment_argument, resolve_deploymen
 from dmsweb.cli.deployment.waiting import EventPrinter, fetch_event_count
 from dmsweb.client import answers
 from dmsweb.client.waiting import watch_site
-from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"
@@ -88,7 +88,7 @@ def move(
     elif state["State"] == UpdateState.DONE:
         outcome, code = "has moved", 0
     else:
-        outcome, code = f"has not moved: {hide_inner_names(state['Reason'])}", EXIT_FAILED
+        outcome, code = f"has not moved: {state['Reason']}", EXIT_FAILED
     session.show({**route, **state}, f"{route['Name']} {outcome}")
     print_failed_instance_log(session, state["Failed"])
     session.exit(code)
@@ -104,7 +104,7 @@ def _describe_move(route: answers.MoveResponse) -> Iterator[str]:
             f"  with the volume {volume['Name']} ({format_byte_size(volume['Bytes'])})"
             for volume in node["Volumes"]
         )
-    yield from map(hide_inner_names, route["Notes"])
+    yield from route["Notes"]
 
 
 def _wait_for_move(session: Session, key: str, timeout: float, event_offset: int) -> answers.MoveState:

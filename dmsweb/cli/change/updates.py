@@ -27,7 +27,6 @@ from dmsweb.cli.deployment.waiting import (
 )
 from dmsweb.client import answers
 from dmsweb.client.waiting import watch_deployment, watch_site
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0
@@ -232,7 +231,7 @@ def _find_update(session: Session, key: str, number: int) -> answers.Update | No
 
 def _describe_update(update: answers.Update, short: str) -> str:
     """Return how an update stands."""
-    version, reason = f"version {update['version']}", hide_inner_names(update["reason"])
+    version, reason = f"version {update['version']}", update["reason"]
     back = f"{DMS} deployments cancel {short} goes back"
     match update["state"]:
         case UpdateState.DONE:

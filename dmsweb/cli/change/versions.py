@@ -22,7 +22,6 @@ from dmsweb.cli.deployment.project import deployment_argument, fetch_display_nam
 from dmsweb.cli.deployment.waiting import fetch_event_count
 from dmsweb.client import answers
 from dmsweb.client.waiting import watch_deployment
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.pages.rules.states import get_state_label
 
 
@@ -67,9 +66,7 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
 
 def _build_version_row(entry: answers.Entry) -> list[str]:
     has_reason = entry["state"] in ("failed", "cancelled", "paused")
-    note = "; ".join(
-        filter(None, (entry["note"], hide_inner_names(entry["update"]["reason"]) if has_reason else ""))
-    )
+    note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if has_reason else "")))
     state = get_state_label(entry["state"])
     return [str(entry["number"]), state, format_timestamp(entry["created_at"]), entry["author_name"], note]
 

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from deployments.statements.groups import format_subject
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
-from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.progress import TransferProgress
@@ -144,7 +144,6 @@ class Output:
         """Print a problem document to stderr: its detail, each reason that adds something, and its hint."""
         detail = str(document.get("detail") or document.get("title") or "refused")
         hint = str(document.get("hint") or "")
-        detail = hide_inner_names(detail, may_name_files=True)
         self.log(f"dms: {detail}")
         reasons = document.get("errors")
         lines = [format_reason_line(reason, hint) for reason in reasons] if isinstance(reasons, list) else []
@@ -169,7 +168,7 @@ def format_reason_line(reason: Any, document_hint: str = "") -> str:
     if not isinstance(reason, Mapping):
         return str(reason)
     subject = str(reason.get("subject") or "")
-    text = hide_inner_names(str(reason.get("message") or ""), may_name_files=not subject)
+    text = str(reason.get("message") or "")
     where = format_subject(subject) if subject else str(reason.get("path") or "")
     if where and not text.startswith(where):
         text = f"{where}: {text}"

@@ -20,7 +20,6 @@ from dmsweb.cli.deployment.overview import SIZE_COLUMNS, build_deployment_cells
 from dmsweb.cli.deployment.show import format_bid_fields, format_round_suffix
 from dmsweb.client import answers
 from dmsweb.client.instances import format_machine_name
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
 
@@ -69,7 +68,7 @@ def print_events(
     def render(out: Output) -> None:
         rows = []
         for item in page["items"]:
-            text = hide_inner_names(item["text"])
+            text = item["text"]
             first, *more = [text] if out.wide else textwrap.wrap(text, EVENT_TEXT_WIDTH) or [""]
             rows += [[format_timestamp(item["at"]), item["kind"], first], *(["", "", line] for line in more)]
         out.print_listing(build_table(COLUMNS["events"], rows))

@@ -14,7 +14,6 @@ from dmsweb.cli.run.schedule_lines import SCHEDULES, build_schedules_table
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.machine.rules.quantities import format_byte_size
 
 SIZE_COLUMNS = ("id", "name", "state", "owner", "machine", "cores", "memory", "public", "age", "note")
@@ -30,7 +29,7 @@ def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
     notes = (
         f"place {deployment['queue_place']} in the queue" if deployment.get("queue_place") else "",
         deployment.get("job_of") and f"a job of {deployment['job_of']}",
-        translate_to_ui_terms(deployment["reason"]),
+        deployment["reason"],
     )
     return {
         "id": deployment["id"][:8],

@@ -11,6 +11,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.statements.groups import format_subject
 from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.on_option import on_option
@@ -28,7 +29,6 @@ from dmsweb.cli.node.machine import STORED, build_resources_table
 from dmsweb.client import answers
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.submission import build_machines_field, build_on_field
-from dmsweb.pages.wording.rules.inner_names import format_subject, hide_inner_names
 
 
 @cli_command(
@@ -146,7 +146,7 @@ def _print_next_step(session: Session, deployment: str) -> None:
         if not response["Plan"]["actions"]:
             out.print_line(f"nothing to do now: it is {response['Status']}")
         for what in response["Plan"]["waits_for"]:
-            out.print_line(f"waits for {hide_inner_names(what)}")
+            out.print_line(f"waits for {what}")
 
     session.show(response, render)
 
@@ -154,7 +154,7 @@ def _print_next_step(session: Session, deployment: str) -> None:
 def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
     for number, action in enumerate(actions, 1):
         step = f"{action['action']} {format_subject(action['subject'])}".rstrip()
-        out.print_line(f"{number}. {step}: {hide_inner_names(action['reason'])}")
+        out.print_line(f"{number}. {step}: {action['reason']}")
 
 
 def _print_plan(out: Output, response: answers.PlanResponse) -> None:

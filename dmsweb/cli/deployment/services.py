@@ -30,7 +30,6 @@ from dmsweb.client.instances import (
     matches_instance_name,
 )
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.pages.rules.states import get_state_label
 
 deployment_services_argument = click.argument(
@@ -87,7 +86,7 @@ def ps(session: Session, words: tuple[str, ...], everything: bool, only_names: b
             document["name"],
             format_deployment_state(document),
             f"of {document['owner_name']}",
-            translate_to_ui_terms(document["reason"]),
+            document["reason"],
         )
         out.print_line(textwrap.fill("  ".join(heading), WIDTH, subsequent_indent="  "))
         if rows:

@@ -10,13 +10,12 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
+from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
-from dmsweb.pages.wording.rules.inner_names import LABEL, format_subject, hide_inner_names
-from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
@@ -33,16 +32,13 @@ if TYPE_CHECKING:
 
 def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
     """Return the name, the state and the reason of a deployment, with its id below them."""
-    heading = (
-        f"{deployment['name']}  {format_deployment_state(deployment)} "
-        f" {translate_to_ui_terms(deployment['reason'])}"
-    )
+    heading = f"{deployment['name']}  {format_deployment_state(deployment)}  {deployment['reason']}"
     return f"{heading}\n{deployment['id']}"
 
 
 def format_reason_sentence(reason: Reason) -> str:
     """Return a reason as one sentence that includes its numbers."""
-    text = hide_inner_names(str(reason.get("message") or reason.get("check", "")))
+    text = str(reason.get("message") or reason.get("check", ""))
     needed, available = str(reason.get("needed", "")), str(reason.get("available", ""))
     if not (needed and available) or (needed in text and available in text):
         return text
@@ -80,7 +76,7 @@ def print_placement_warnings(
 
 
 def _format_warning(warning: Doubt) -> str:
-    text = f"warning: {hide_inner_names(warning['message'])}"
+    text = f"warning: {warning['message']}"
     return f"{text}; {warning['hint']}" if warning["hint"] else text
 
 
@@ -122,7 +118,7 @@ def print_parts_table(out: Output, parts: list[answers.Share]) -> None:
     rows = [
         [
             part["site_name"],
-            ", ".join(format_subject(node, LABEL) for node in part["nodes"]),
+            format_group_names(part["nodes"]),
             str(part["epoch"]),
             get_state_label(part["state"]),
             format_timestamp(part["heard_at"]),
@@ -177,10 +173,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         for warning in document.get("warnings", ()):
             if has_failures or warning["path"] != RIGHTS_PATH:
                 out.print_line(_format_warning(warning))
-        groups = {allocation["ensemble_node"] for allocation in document["allocations"]}
         rows = [
             [
-                strip_group_prefixes(allocation["name"], groups) + format_round_suffix(allocation),
+                _format_service_name(allocation) + format_round_suffix(allocation),
                 format_machine_name(allocation),
                 get_state_label(allocation.get("standing") or allocation["status"]),
                 # The person who stopped it wants to know that it had no time to end by itself.
@@ -198,14 +193,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             out.print_line(f"its last log: {DMS} logs {document['id'][:8]} --previous")
         for allocation in document["allocations"]:
             for note in filter(None, [allocation.get("awaits"), *allocation.get("notes", "").splitlines()]):
-                out.print_line(
-                    strip_group_prefixes(
-                        f"{allocation['name']}{format_round_suffix(allocation)}: {note}", groups
-                    )
-                )
+                out.print_line(f"{_format_service_name(allocation)}{format_round_suffix(allocation)}: {note}")
             if size := allocation.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
-                name = strip_group_prefixes(allocation["name"], groups)
+                name = _format_service_name(allocation)
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
         print_parts_table(out, document["shares"])
         out.print_table(
@@ -214,7 +205,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 [
                     [
                         format_timestamp(event["at"]),
-                        translate_to_ui_terms(strip_group_prefixes(event["text"], groups)),
+                        event["text"],
                     ]
                     for event in document["events"]
                 ],
@@ -238,6 +229,10 @@ def fetch_full_deployment(
     return {**document, "allocations": allocations, "events": events, "shares": parts}
 
 
+def _format_service_name(allocation: answers.Allocation) -> str:
+    return allocation["name"].removeprefix(f"{allocation['ensemble_node']}.")
+
+
 def format_allocation_health(allocation: answers.Allocation) -> str:
     """Return the health of an allocation, with the last answer of its check unless it is healthy."""
     if allocation["health"] in ("", "healthy"):
@@ -256,7 +251,7 @@ def print_reasons_table(out: Output, reasons: list[Reason]) -> None:
 def print_suggested_action(out: Output, reasons: list[Reason]) -> None:
     """Print below the reason of a deployment what to do: a sentence for one failed check, otherwise the table."""
     if len(reasons) == 1 and reasons[0].get("hint"):
-        out.print_line(f"what to do: {translate_to_ui_terms(reasons[0]['hint'])}")
+        out.print_line(f"what to do: {reasons[0]['hint']}")
     else:
         print_reasons_table(out, reasons)
 
@@ -271,8 +266,8 @@ def build_reason_rows(reasons: list[Reason]) -> list[list[str]]:
         rows.append(
             [
                 where,
-                hide_inner_names(reason.get("message") or reason.get("check", "")),
-                *(hide_inner_names(str(reason.get(name, ""))) for name in ("needed", "available", "hint")),
+                reason.get("message") or reason.get("check", ""),
+                *(str(reason.get(name, "")) for name in ("needed", "available", "hint")),
             ]
         )
     return rows

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import time
-from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.legacy_text import list_lost_results
@@ -29,8 +28,6 @@ from dmsweb.client.waiting import (
     is_instance_up,
     wait_until_settled,
 )
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
-from dmsweb.pages.wording.rules.terms import strip_group_prefixes, translate_to_ui_terms
 
 if TYPE_CHECKING:
     from dmsweb.client.waiting import AwaitedDeployment
@@ -56,11 +53,6 @@ class EventPrinter:
         self._key = deployment_id
         self._started_at = self._printed_at = time.monotonic()
 
-    @cached_property
-    def _groups(self) -> set[str]:
-        """The names of its ensemble nodes, which sentences leave out."""
-        return set(self._session.deployment(self._key)["ensemble"]["V1"]["nodes"])
-
     def is_due(self) -> bool:
         """Return whether there may be something to print even without a further change."""
         now = time.monotonic()
@@ -75,8 +67,7 @@ class EventPrinter:
         for event in self._session.pages(self._path, start=self._event_offset):
             # A deployment of one allocation fails in the same words.
             if event["text"] != self._last:
-                text = strip_group_prefixes(event["text"], self._groups)
-                self._session.output.log(f"  {translate_to_ui_terms(text)}")
+                self._session.output.log(f"  {event['text']}")
             self._last = event["text"]
             self._event_offset += 1
             self._printed_at = time.monotonic()
@@ -93,7 +84,7 @@ class EventPrinter:
         rows = [row for row in fetch_allocations(self._session, self._key) if not is_instance_up(row)]
         details = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return (
-            "; ".join(filter(None, [hide_inner_names(document["reason"]), *details]))
+            "; ".join(filter(None, [document["reason"], *details]))
             or format_deployment_state(document).lower()
         )
 

@@ -30,7 +30,6 @@ from dmsweb.launch.environment import get_venv_folder
 from dmsweb.launch.listen import open_listener
 from dmsweb.launch.listen_settings import read_listen_options
 from dmsweb.launch.report import StartupError
-from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.machine.rules.executors import get_abilities
 
 EXAMPLES = ROOT / "examples"
@@ -261,7 +260,7 @@ def _print_result(out: Output, result: DemoResult) -> None:
         line(f"\n{result['status']} with the {result['executor']} executor; its log:\n")
         line(result["log"])
     if result["status"] != "Completed":
-        reason = translate_to_ui_terms(result["reason"]) or "the reason is not known yet"
+        reason = result["reason"] or "the reason is not known yet"
         line(f"\nthe example is {result['status']}, not Completed: {reason}")
         print_suggested_action(out, result["reasons"])
     if result["submit_to_running_s"] is not None:

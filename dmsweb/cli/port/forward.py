@@ -17,11 +17,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import OpenFailedError
+from deployments.statements.groups import format_subject
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.terminal import connect_site_websocket
 from dmsweb.client.sockets import build_websocket_refusal
-from dmsweb.pages.wording.rules.inner_names import format_subject
 from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 from workers.streams.connection.transport import open_carried_transport

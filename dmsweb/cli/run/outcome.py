@@ -12,7 +12,6 @@ from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.deployment.show import print_placement_warnings
 from dmsweb.client import answers
 from dmsweb.client.follower import DeploymentSummary
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 
 EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 BY_SIGNAL = 128
@@ -47,13 +46,13 @@ def explain_failure(
     if remedy := explain_local_image(session, document, instances):
         output.report_problem(remedy)
     elif not has_run:
-        output.report_problem(hide_inner_names(document["reason"]) or "failed")
+        output.report_problem(document["reason"] or "failed")
         for line in dict.fromkeys(map(format_reason_line, document["reasons"])):
-            output.log(f"  - {hide_inner_names(line)}")
+            output.log(f"  - {line}")
     elif instances[0]["reason"] != "exit_code":
-        output.report_problem(hide_inner_names(document["reason"]) or "failed")
+        output.report_problem(document["reason"] or "failed")
         for hint in dict.fromkeys(filter(None, (reason.get("hint") for reason in document["reasons"]))):
-            output.log(f"  hint: {hide_inner_names(hint)}")
+            output.log(f"  hint: {hint}")
     elif mentions_killed_process(instances[0]["detail"]):
         # The program has ended with its own exit code, so it keeps its results only with --resume.
         hint = f"continue with more memory: {DMS} deployments resize {deployment_id[:8]} --ram SIZE --resume"

@@ -22,7 +22,6 @@ from dmsweb.cli.run.schedule_lines import (
     format_schedule_time,
 )
 from dmsweb.client import answers
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from node.pages.rules.formats import format_time_span
 from node.pages.rules.states import get_state_label
 
@@ -131,9 +130,7 @@ def show(out: Output, answer: answers.ScheduleEntry) -> None:
             get_state_label(run["State"]),
             format_time_span(run["Seconds"]) if "Seconds" in run else "",
             run["EnsembleID"][:8],
-            "; ".join(
-                filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", hide_inner_names(run["Reason"])))
-            ),
+            "; ".join(filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", run["Reason"]))),
         )
         for run in answer["Runs"]
     ]

@@ -12,7 +12,6 @@ from dmsweb.cli.common.output import Output, replace_control_characters
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.client import answers
 from dmsweb.client.instances import format_machine_name
-from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 
 
 class StartProgress:
@@ -28,7 +27,7 @@ class StartProgress:
     def show(self, reason: str, allocation: answers.Allocation | None) -> None:
         """Show the step, or the `reason` to wait. Once the command has started, the line is left to its output."""
         if allocation is None:
-            self._draw(translate_to_ui_terms(reason) or "looking for a machine")
+            self._draw(reason or "looking for a machine")
             return
         self._show_machine(allocation)
         self._draw((allocation["progress"] or "starting") if allocation["status"] == "pending" else "")

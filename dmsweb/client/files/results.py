@@ -26,7 +26,6 @@ from dmsweb.client.optional_requests import is_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 from dmsweb.client.waiting import retry_during_outage
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
 from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 
@@ -271,7 +270,7 @@ def _open_results_archive(
             if refusal.code != "results_awaited" or (deadline is not None and time.monotonic() > deadline):
                 raise
             if refusal.detail != reported:
-                session.output.log(hide_inner_names(refusal.detail))
+                session.output.log(refusal.detail)
                 reported = refusal.detail
         time.sleep(PAUSE_S)
 

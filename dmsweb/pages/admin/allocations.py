@@ -32,7 +32,7 @@ from dmsweb.pages.admin.columns import (
 )
 from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
 from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
-from dmsweb.pages.templatetags.dms import amount, badge, said, time_ago
+from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import invoke_and_report
 from node.machine.rules.executors import list_executor_names
@@ -287,7 +287,7 @@ class AllocationAdmin(DetailedAdmin[str]):
         """The state, with the pending step, the health or the reason of a failure."""
         state = self.get_details(allocation)
         notes = {"failed": allocation.why, "running": allocation.health, "restarting": allocation.restart_why}
-        note = said(allocation.awaits or notes.get(state))
+        note = allocation.awaits or notes.get(state) or ""
         return render_with_note(badge(state), Truncator(note).chars(NOTE_MAX))
 
     @admin.display(ordering="started_at")

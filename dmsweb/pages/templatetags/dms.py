@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -19,12 +19,13 @@ from django.utils.safestring import SafeString
 from capabilities.people.refusal_names import replace_dids_with_names
 from capabilities.people.services import list_team_ids
 from capabilities.rules.legacy_text import OversizeHint, OversizeScope
+from capabilities.rules.statements import Statement
 from deployments.models import Deployment
 from deployments.selectors import describe_access_denial, visible_to
+from deployments.statements.groups import format_subject
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
-from dmsweb.pages.wording.rules.inner_names import hide_inner_names
-from dmsweb.pages.wording.rules.terms import capitalize_unless_name, strip_group_prefixes
+from dmsweb.pages.wording.rules.capitals import capitalize_statement, capitalize_unless_name
 from node.actors import invocation
 from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.machine.rules.instances import to_public_allocation_id
@@ -125,7 +126,7 @@ def action(name: str) -> SafeString:
 
 @register.simple_tag(takes_context=True)
 def hint(context: template.Context, text: object) -> SafeString:
-    """Write a hint or a reason with the terms of the pages, and with links in place of commands."""
+    """Write a hint with links in place of commands."""
     deployment = context.get("it")
 
     def reader_may(path: str, key: str) -> bool:
@@ -136,17 +137,18 @@ def hint(context: template.Context, text: object) -> SafeString:
 
 
 @register.filter
-@stringfilter
-def capital(text: str) -> str:
+def capital(sentence: object) -> str:
     """Begin a sentence with a capital letter. Unlike `capfirst`, this leaves a name as it is."""
-    return capitalize_unless_name(text)
+    if isinstance(sentence, Statement):
+        return capitalize_statement(sentence)
+    return capitalize_unless_name(str(sentence or ""))
 
 
 @register.filter
 @stringfilter
-def ungrouped(text: str, groups: Container[str]) -> str:
-    """Call the services in `groups` by their own names."""
-    return strip_group_prefixes(text, groups)
+def subject_name(subject: str) -> str:
+    """Name the group or the service that a failed check is about."""
+    return format_subject(subject)
 
 
 @register.filter
@@ -160,8 +162,8 @@ def after(advice: str, reason: str) -> str:
 
 
 @register.filter
-def said(text: object) -> str:
-    """Write a reason or a timeline line with the terms of the pages, as plain text."""
+def hint_text(text: object) -> str:
+    """Write a hint or a refusal as plain text, with the names of pages in place of commands."""
     return render_hint_text(str(text or ""))
 
 
@@ -397,7 +399,6 @@ def amount(of: Any) -> SafeString:
 
 
 register.filter("allocation_id", to_public_allocation_id)
-register.filter("without_inner_names", stringfilter(hide_inner_names))
 register.filter("named", stringfilter(replace_dids_with_names))
 
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 from django import template
 
 from deployments.models import Allocation
-from deployments.pages.detail import DeploymentPage
 from deployments.pages.tabs.header import DeploymentHeader
 from dmsweb.proxy.rules.hosts import find_service_host, split_host_header
 from node.site.selectors import get_apps_domain
@@ -27,13 +24,6 @@ def files_address(context: template.Context, allocation: Allocation) -> str:
     """Return the address of an allocation's files, or of its results once it has ended."""
     head: DeploymentHeader = context["head"]
     return head.build_files_url(allocation)
-
-
-@register.filter
-def bare(text: object, page: DeploymentPage) -> str:
-    """Call the deployment's services by their own names in a sentence: `web` for `node1.web`."""
-    names = {str(row): row.name for row in page.instances}
-    return re.sub(r"(?<![\w./:-])[\w-]+\.[\w-]+", lambda match: names.get(match[0], match[0]), str(text))
 
 
 @register.simple_tag

@@ -1,4 +1,4 @@
-"""Draws a hint, a reason or a timeline line: with the terms of the pages, with names, and with links for commands."""
+"""Draws a hint or a refusal, with names for DIDs and with links for commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS
 from dmsweb.pages.wording.rules.commands import HintCommand, split_hint_commands
-from dmsweb.pages.wording.rules.terms import translate_to_ui_terms
 from node.pages.rules.formats import shorten_id
 
 DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")
@@ -40,15 +39,15 @@ PermissionCheck = Callable[[str, str], bool]
 
 
 def render_hint_text(sentence: str) -> str:
-    """Return a sentence as a page says it, for places that can hold no link."""
+    """Return a hint for places that can hold no link."""
     return "".join(
-        _rewrite_text(piece) if isinstance(piece, str) else _format_command_label(piece)
+        _replace_ids(piece) if isinstance(piece, str) else _format_command_label(piece)
         for piece in split_hint_commands(sentence)
     )
 
 
 def render_hint_html(sentence: str, may: PermissionCheck) -> SafeString:
-    """Return a sentence as a page says it, with a link in place of each command whose page the reader may open."""
+    """Return a hint with a link in place of each command whose page the reader may open."""
     return format_html_join(
         "",
         "{}",
@@ -59,15 +58,15 @@ def render_hint_html(sentence: str, may: PermissionCheck) -> SafeString:
     )
 
 
-def _rewrite_text(text: str) -> str:
+def _replace_ids(text: str) -> str:
     dids = DID.findall(text)
     names = load_names_by_did(dids) if dids else {}
-    return LONG_ID.sub(lambda match: names.get(match[0]) or shorten_id(match[0]), translate_to_ui_terms(text))
+    return LONG_ID.sub(lambda match: names.get(match[0]) or shorten_id(match[0]), text)
 
 
 def _render_code_spans(text: str) -> SafeString:
     # The text is escaped first, so only the marks of this function become HTML.
-    return SafeString(QUOTED.sub(r"<code>\1</code>", escape(_rewrite_text(text))))
+    return SafeString(QUOTED.sub(r"<code>\1</code>", escape(_replace_ids(text))))
 
 
 def _format_command_label(command: HintCommand) -> str:

@@ -13,6 +13,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
+from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_user_identity
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.api import DeploymentSerializer
@@ -305,8 +306,8 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
 def test_events_can_be_filtered_and_exported_as_files(here, people):
     alice = bearer(people["alice"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
-    record_timeline_event(deployment, "shutdown", "asked for", actor="did:key:x")
-    record_timeline_event(deployment, "notice", "said")
+    record_timeline_event(deployment, "shutdown", PlainText("asked for"), actor="did:key:x")
+    record_timeline_event(deployment, "notice", PlainText("said"))
     found = alice.get("/api/v1/events/", {"deployment": deployment.pk, "actor": "did:key:x"}).json()
     assert [row["kind"] for row in found["items"]] == ["shutdown"]
     both = {"deployment": deployment.pk, "kind__in": "shutdown,notice"}

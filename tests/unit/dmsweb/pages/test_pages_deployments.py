@@ -10,6 +10,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.pages.examples import extract_leading_comment, load_examples
@@ -346,7 +347,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
 
 def test_timeline_can_be_filtered_by_kind_and_exported(people):
     deployment = people.deploy("bob")
-    record_timeline_event(deployment, "notice", "mind the gap")
+    record_timeline_event(deployment, "notice", PlainText("mind the gap"))
     path = f"/deployments/{deployment.pk}/details/"
     whole = people.client("bob").get(path).content.decode()
     assert "mind the gap" in whole and "submitted by" in whole

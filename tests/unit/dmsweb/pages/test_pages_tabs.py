@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.models import AllocationSample, Deployment
 from deployments.pages.rules.load import ReplicaReading, compute_service_load
@@ -163,7 +164,7 @@ def test_finished_task_offers_its_results_as_primary_action(people):
     end_deployment(row, "completed")
     assert primary(people, row) == ["Read the log"]
     record_timeline_event(
-        row, EventKind.RESULTS, "left 1 file", allocation=row.allocations.get(), places=["/out/a.txt"]
+        row, EventKind.RESULTS, PlainText("left 1 file"), allocation=row.allocations.get(), places=["/out/a.txt"]
     )
     assert primary(people, row) == ["Get results"]
     results = "/deployments/bob/shop/files/web/?path=%2Fout"
