@@ -135,7 +135,7 @@ class Node(Recorded):
         default=dict,
         blank=True,
         editable=False,
-        help_text="The result of the last test of the firewall that confines workloads on the node.",
+        help_text="The last test of the firewall for workloads: its state, any failure, and the traffic left open.",
     )
     router_engine = models.CharField(
         max_length=64,

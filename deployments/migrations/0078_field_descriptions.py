@@ -458,7 +458,7 @@ class Migration(migrations.Migration):
                     'slack': models.DurationField(default=datetime.timedelta, help_text="How much longer than usual the part's leases last. This site waits as much longer before counting the other site as lost.", verbose_name='extra lease time'),
                     'state': models.CharField(choices=[('wanted', 'Wanted'), ('committed', 'Committed'), ('allocating', 'Allocating'), ('allocated', 'Allocated'), ('refused', 'Refused'), ('reverting', 'Reverting'), ('ended', 'Ended')], default='wanted', help_text='How far the other site has come with the part, from the request to the end.', max_length=10),
                     'stop_asked_at': models.DateTimeField(blank=True, help_text='When this site decided to end the part.', null=True, verbose_name='stop requested at'),
-                    'tries': models.PositiveIntegerField(default=0, help_text='How many requests in a row the other site has not answered.', verbose_name='failed requests'),
+                    'tries': models.PositiveIntegerField(default=0, help_text='How many requests in a row the other site has not answered, or has refused for now.', verbose_name='failed requests'),
                     'trouble': models.CharField(blank=True, help_text='Why the last request to the other site failed.', max_length=500, verbose_name='last error'),
                     'whole': models.BooleanField(default=False, help_text='Whether the other site runs an old release, which can only start and stop a part as a whole.', verbose_name='cannot be changed'),
                 },

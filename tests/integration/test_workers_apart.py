@@ -352,7 +352,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: V
     assert list_containers(machine, key, running=False) == []
 
 
-def test_database_and_broker_require_a_password_even_locally(bed: Bed) -> None:
+def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
     address = bed.sites[0].address
     assert httpx.get(f"{bed.sites[0].url}/livez", timeout=60, trust_env=False).status_code == 200
     asked = (

@@ -94,7 +94,7 @@ def list_sent_checkpoints(there, deployment):
     return [wish.get("Checkpoint") for wish in there.jobs[deployment.pk].instances.values()]
 
 
-def test_work_waits_for_an_offline_machine_and_shows_the_reason(machine, here, there):
+def test_running_deployment_shows_as_queued_until_its_offline_machine_returns(machine, here, there):
     deployment = start_remote_deployment(here, there)
     switch_off(machine, there, 30 * DAY)
     name = deployment.allocations.get().node.name

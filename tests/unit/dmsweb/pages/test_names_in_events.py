@@ -39,7 +39,7 @@ def test_pages_and_rest_show_an_event_with_the_name_unchanged(people, name):
     for route in ("deployment", "deployment-details"):
         assert escape(f"{name} started") in client.get(reverse(route, args=[deployment.pk])).text, route
     assert escape(f"{name} started") in client.get("/").text
-    event = client.get(f"/api/v1/deployments/{deployment.pk}/events/").json()["results"][-1]
+    event = client.get(f"/api/v1/deployments/{deployment.pk}/events/").json()["items"][-1]
     assert (event["text"], event["code"], event["fields"]["service"]) == (
         f"{name} started",
         started.code,
@@ -59,5 +59,5 @@ def test_events_and_reasons_of_earlier_releases_are_shown_as_they_are(people):
     page = client.get(reverse("deployment", args=[deployment.pk])).text
     assert "node1.worker started" in page
     assert "node1.worker failed with exit code 3" in page
-    event = client.get(f"/api/v1/deployments/{deployment.pk}/events/").json()["results"][-1]
+    event = client.get(f"/api/v1/deployments/{deployment.pk}/events/").json()["items"][-1]
     assert (event["text"], event["code"], event["fields"]) == ("node1.worker started", None, None)

@@ -103,7 +103,7 @@ def test_only_open_rows_wake_their_sweeps(people, tmp_path, django_assert_num_qu
         model.objects.update(**{column: at_rest})
 
 
-def test_idle_node_keeps_looking_for_uploaded_folders(people):
+def test_disk_sweep_keeps_its_interval_on_an_idle_node(people):
     entries = build_schedule_entries(app, [people.node.pk])
     assert (
         compute_rest_interval(entries[f"disks@{format_node_queue(people.node.pk)}"]) == NUMBERS.disk_check_s
