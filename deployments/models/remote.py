@@ -66,7 +66,9 @@ class Part(Leased):
         "last error", max_length=500, blank=True, help_text="Why the last request to the other site failed."
     )
     tries = models.PositiveIntegerField(
-        "failed requests", default=0, help_text="How many requests in a row the other site has not answered, or has refused for now."
+        "failed requests",
+        default=0,
+        help_text="How many requests in a row the other site has not answered, or has refused for now.",
     )
     sequence = models.BigIntegerField(
         "last report number",

@@ -172,9 +172,7 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
             ]
             for item in response["placements"]
         ]
-        out.print_table(
-            build_table(["group", "on", "site", "cost", "why", "services", "ports"], rows)
-        )
+        out.print_table(build_table(["group", "on", "site", "cost", "why", "services", "ports"], rows))
         for travel in (text for item in response["placements"] for text in item.get("datasets", ())):
             out.print_line(travel)
         for condition in dict.fromkeys(

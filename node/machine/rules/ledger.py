@@ -483,7 +483,7 @@ def build_not_onboarded_refusal() -> Refusal:
     """Return the refusal of a machine that is not onboarded."""
     return Refusal(
         "not_onboarded",
-        "machine is not onboarded",
+        "machine is not offered",
         status=409,
         hint=f"{DMS} machines onboard offers half of its cores and memory; --cpu, --ram and --disk set other amounts",
     )

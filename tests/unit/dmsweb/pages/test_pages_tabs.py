@@ -164,7 +164,11 @@ def test_finished_task_offers_its_results_as_primary_action(people):
     end_deployment(row, "completed")
     assert primary(people, row) == ["Read the log"]
     record_timeline_event(
-        row, EventKind.RESULTS, PlainText("left 1 file"), allocation=row.allocations.get(), places=["/out/a.txt"]
+        row,
+        EventKind.RESULTS,
+        PlainText("left 1 file"),
+        allocation=row.allocations.get(),
+        places=["/out/a.txt"],
     )
     assert primary(people, row) == ["Get results"]
     results = "/deployments/bob/shop/files/web/?path=%2Fout"

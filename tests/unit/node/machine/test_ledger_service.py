@@ -207,7 +207,7 @@ def test_all_deducted_demands_count_in_later_checks(node: Node) -> None:
 
 def test_node_that_is_not_onboarded_reports_that_reason() -> None:
     node = make_node("bare", onboard=False)
-    assert CapacityChecker(node).list_shortages([SMALL])[0].message == "machine is not onboarded"
+    assert CapacityChecker(node).list_shortages([SMALL])[0].message == "machine is not offered"
     assert ledger.ledger(node).free == Resources()
-    with pytest.raises(Refusal, match="machine is not onboarded"):
+    with pytest.raises(Refusal, match="machine is not offered"):
         commit(node, LedgerItem("a", SMALL))
