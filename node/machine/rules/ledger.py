@@ -480,10 +480,10 @@ def is_same_demand(reserved: Resources, ports: Sequence[int], item: LedgerItem) 
 
 
 def build_not_onboarded_refusal() -> Refusal:
-    """Return the refusal of a machine that is not onboarded."""
+    """Return the refusal of a machine that is not onboarded, in the words of NuNet DMS."""
     return Refusal(
         "not_onboarded",
-        "machine is not offered",
+        "machine is not onboarded",
         status=409,
         hint=f"{DMS} machines onboard offers half of its cores and memory; --cpu, --ram and --disk set other amounts",
     )

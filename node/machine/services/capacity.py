@@ -217,7 +217,7 @@ def _build_not_onboarded_reason() -> Reason:
     refusal = rules.build_not_onboarded_refusal()
     return Reason(
         "onboarding",
-        refusal.detail,
+        "machine is not offered",
         needed="a machine that offers resources",
         available="nothing is offered",
         hint=refusal.hint,

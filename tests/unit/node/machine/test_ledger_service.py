@@ -209,5 +209,5 @@ def test_node_that_is_not_onboarded_reports_that_reason() -> None:
     node = make_node("bare", onboard=False)
     assert CapacityChecker(node).list_shortages([SMALL])[0].message == "machine is not offered"
     assert ledger.ledger(node).free == Resources()
-    with pytest.raises(Refusal, match="machine is not offered"):
+    with pytest.raises(Refusal, match="machine is not onboarded"):
         commit(node, LedgerItem("a", SMALL))

@@ -100,7 +100,7 @@ def test_offboard_refuses_while_work_runs_and_lists_it(node: Node) -> None:
     assert caught.value.reasons[0].hint == "./dms stop d1"
     ledger.release_reservations(["a"])
     assert invoke(node, "/dms/node/onboarding/offboard") == {"success": True}
-    with pytest.raises(Refusal, match="machine is not offered"):
+    with pytest.raises(Refusal, match="machine is not onboarded"):
         invoke(node, "/dms/node/onboarding/offboard")
 
 
@@ -118,7 +118,7 @@ def test_onboarded_free_and_allocated_resources_add_up(node: Node) -> None:
 
 def test_resource_behaviors_refuse_when_the_machine_is_not_onboarded(node: Node) -> None:
     for name in ("free", "onboarded"):
-        with pytest.raises(Refusal, match="machine is not offered"):
+        with pytest.raises(Refusal, match="machine is not onboarded"):
             invoke(node, f"/dms/node/resources/{name}")
 
 

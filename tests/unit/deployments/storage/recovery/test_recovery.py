@@ -526,7 +526,7 @@ def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(l
     step(row)
     Onboarding.objects.filter(node=machine).delete()
     mark_node_offline(machine, timezone.now())
-    with pytest.raises(Refusal, match="not offered"):
+    with pytest.raises(Refusal, match="not onboarded"):
         lab.start(row)
     assert row.instances.get().desired == states.Desired.STOP
 
