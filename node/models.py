@@ -135,7 +135,7 @@ class Node(Recorded):
         default=dict,
         blank=True,
         editable=False,
-        help_text="The last test of the firewall for workloads: its state, any failure, and the traffic left open.",
+        help_text="The last test of the firewall for workloads: the state, any failure, and the traffic left open.",
     )
     router_engine = models.CharField(
         max_length=64,

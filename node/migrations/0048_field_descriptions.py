@@ -212,7 +212,7 @@ class Migration(migrations.Migration):
                     'drained_at': models.DateTimeField(blank=True, editable=False, help_text='When the last workload left the draining node.', null=True),
                     'draining_at': models.DateTimeField(blank=True, editable=False, help_text='Since when the node accepts no new work. Empty unless the node is being drained.', null=True, verbose_name='draining since'),
                     'executors': models.JSONField(blank=True, default=dict, editable=False, help_text='For each executor, such as docker: whether the node can use the executor, and if not, why.'),
-                    'firewall': models.JSONField(blank=True, default=dict, editable=False, help_text='The last test of the firewall for workloads: its state, any failure, and the traffic left open.', verbose_name='firewall check'),
+                    'firewall': models.JSONField(blank=True, default=dict, editable=False, help_text='The last test of the firewall for workloads: the state, any failure, and the traffic left open.', verbose_name='firewall check'),
                     'firewall_waived_by': models.CharField(blank=True, editable=False, help_text='The person who allowed workloads to run on the node while the firewall does not work.', max_length=160),
                     'hardware': models.JSONField(blank=True, default=dict, editable=False, help_text='The processors, memory, disks and GPUs that the node last detected.'),
                     'hostname': models.CharField(blank=True, editable=False, help_text="The host name that the machine's operating system reports.", max_length=255, verbose_name='host name'),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from pathlib import Path
 
@@ -46,11 +47,13 @@ class Work:
         wait_for_statuses(here, self.key, resting="terminated", idle="terminated")
 
     def picture(self) -> object:
-        """Return the containers, and the id, status and attempt of each allocation."""
+        """Return the containers, the id, status and attempt of each allocation, and the timeline of the ended work."""
         rows = self.here.ask("/dms/node/deployment/info", ID=self.key)["Allocations"]
         listed = sorted((row["id"], row["status"], row["attempt"]) for row in rows)
         statuses = [get_status(self.here, key) for key in (self.key, self.ended)]
-        return list_containers(self.bed, self.key), listed, statuses
+        events = json.loads(self.here.cli("--json", "show", self.ended).stdout)["events"]
+        timeline = [(event["at"], event["kind"], event["text"]) for event in events]
+        return list_containers(self.bed, self.key), listed, statuses, timeline
 
     def use(self) -> None:
         """Restart, stop and start one service of the other site, and read logs. Its neighbours must not notice."""
@@ -105,6 +108,7 @@ def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_
             bed.upgrade(site)
             assert [work.picture() for work in works] == before
             for work in works:
+                assert "far started" in work.here.cli("show", work.ended).stdout
                 work.use()
             while short:  # while one site still runs the earlier release
                 here, key = short.pop()
