@@ -49,7 +49,7 @@ def parse_shortage_causes(message: str) -> str:
     return message.partition("; ")[2]
 
 
-# BidRequest.unanswered
+# BidRequest.unanswered without `late_sites`
 
 BID_LATE: Final = "it has not answered in time"
 BID_NOT_REQUESTED: Final = "this site was too busy to ask it in time"

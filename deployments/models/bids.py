@@ -67,6 +67,13 @@ class BidRequest(models.Model):
         blank=True,
         help_text="By a site's DID: why that site has not answered.",
     )
+    late_sites = models.JSONField(
+        "late sites",
+        default=list,
+        null=True,
+        blank=True,
+        help_text="The DIDs of the sites for which the round was too short. Null in rounds from before release 0.6.",
+    )
     own_only = models.TextField(
         "reason for own machines only",
         blank=True,

@@ -84,7 +84,7 @@ def _request_from_all(
     raise_if_stopping()
     for did in late:
         rounds.record_unanswered_site(
-            request, did, BID_NOT_REQUESTED if futures[did].cancelled() else BID_LATE
+            request, did, BID_NOT_REQUESTED if futures[did].cancelled() else BID_LATE, late=True
         )
 
 
@@ -216,7 +216,7 @@ def request_bids_from_site(request: BidRequest, peer: Peer) -> None:
             return
         left_s = rounds.compute_round_remaining_s(request)
         if left_s <= 0:
-            rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED)
+            rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED, late=True)
             return
         # End a little before the round does, so that it has the reason when no site answers.
         timeout_s = left_s * 0.9
@@ -236,12 +236,12 @@ def request_bids_from_site(request: BidRequest, peer: Peer) -> None:
     except Refusal as refusal:
         late = isinstance(refusal, Unreachable) and refusal.step == "answer"
         rounds.record_unanswered_site(
-            request, peer.did, f"{BID_LATE}: {refusal.detail}" if late else refusal.detail
+            request, peer.did, f"{BID_LATE}: {refusal.detail}" if late else refusal.detail, late=late
         )
     except DatabaseError as error:
         # That is this site's own trouble, and says nothing about the other one.
         logger.warning("bids of %s: %s; it is asked again", peer, error)
-        rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED)
+        rounds.record_unanswered_site(request, peer.did, BID_NOT_REQUESTED, late=True)
     except Exception:
         logger.exception("bids of %s", peer)
         rounds.record_unanswered_site(request, peer.did, "its answer could not be used")

@@ -27,6 +27,7 @@ class BidRequestSerializer(serializers.ModelSerializer[BidRequest]):
         "outdated": dict[str, OutdatedThere],
         "asked": list[str],
         "unanswered": dict[str, str],
+        "late_sites": list[str],
         "gossip": WaveDocument,
         "links": list[LinkMeasure],
     }

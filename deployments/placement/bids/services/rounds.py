@@ -413,23 +413,29 @@ def compute_round_remaining_s(request: BidRequest) -> float:
     return (request.closes_at - timezone.now()).total_seconds() if request.closes_at else 0.0
 
 
-def record_unanswered_site(request: BidRequest, did: str, reason: str) -> None:
-    """Note why a site has not answered, or what is wrong with its answer."""
+def record_unanswered_site(request: BidRequest, did: str, reason: str, *, late: bool = False) -> None:
+    """Note why a site has not answered, or what is wrong with its answer. `late`: the round was too short for it."""
     with transaction.atomic():
         row = BidRequest.objects.select_for_update(no_key=True).get(pk=request.pk)
+        row.late_sites = [site for site in list_late_sites(row) if site != did]
+        if late:
+            row.late_sites.append(did)
         row.unanswered |= {did: reason[:500]}
-        row.save(update_fields=["unanswered"])
+        row.save(update_fields=["unanswered", "late_sites"])
 
 
 def list_late_sites(request: BidRequest) -> list[str]:
     """Return the sites for which a round was too short. They have not refused."""
-    return [did for did, reason in request.unanswered.items() if is_bid_timeout(reason)]
+    if request.late_sites is None:
+        return [did for did, reason in request.unanswered.items() if is_bid_timeout(reason)]
+    # A late site whose answer has come after all is no longer among the unanswered ones.
+    return [did for did in request.late_sites if did in request.unanswered]
 
 
 def list_previously_late_sites(request: BidRequest) -> list[str]:
     """Return the sites that were late in the round before this one."""
     rows = BidRequest.objects.filter(deployment=request.deployment_id, round=request.round - 1)
-    before = rows.only("unanswered").first() if request.round > 1 else None
+    before = rows.only("unanswered", "late_sites").first() if request.round > 1 else None
     return list_late_sites(before) if before else []
 
 

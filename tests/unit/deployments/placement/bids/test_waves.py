@@ -15,6 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
+from capabilities.rules.legacy_text import BID_LATE
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules import sampling
 from deployments.placement.bids.rules.request import RequestedEnsemble
@@ -283,3 +284,17 @@ def test_slow_site_is_awaited_only_while_bids_are_missing(request_row: BidReques
     wait_for(lambda: Bid.objects.count() == 2, what="the late one")
     request_row.refresh_from_db()
     assert list(request_row.unanswered) == ([slow.did] if enough else [])
+
+
+@pytest.mark.django_db
+def test_site_is_late_by_its_flag_and_not_by_its_reason(request_row: BidRequest) -> None:
+    rounds.record_unanswered_site(request_row, "did:slow", "any words", late=True)
+    rounds.record_unanswered_site(request_row, "did:refusing", "any words", late=True)
+    rounds.record_unanswered_site(request_row, "did:refusing", BID_LATE)
+    request_row.refresh_from_db()
+    assert rounds.list_late_sites(request_row) == ["did:slow"]
+
+
+def test_round_of_release_0_5_has_late_sites_by_their_reasons() -> None:
+    reasons = {"did:slow": "it has not answered in time: no route", "did:refusing": "it does not lend"}
+    assert rounds.list_late_sites(BidRequest(unanswered=reasons, late_sites=None)) == ["did:slow"]
