@@ -7,7 +7,6 @@ field or a code instead.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -130,7 +129,7 @@ def mentions_killed_process(detail: str) -> bool:
     return detail.endswith(KILLED_PROCESS_SUFFIX)
 
 
-# Results: `left_out` is a list of sentences, in stored events and in messages between sites.
+# Results: `left_out` without `omissions`, in stored events and in messages between sites.
 
 ABSENT_RESULT_PREFIX: Final = "there is no "
 _RETAINED_PATH: Final = re.compile(r"cp can still fetch all of (.+) from where it ran", re.DOTALL)
@@ -147,9 +146,9 @@ def parse_retained_path(omission: str) -> str | None:
     return match[1] if match else None
 
 
-def list_lost_results(left_out: Iterable[str]) -> list[str]:
-    """Return the omissions about content that a workload wrote and the site does not have."""
-    return [omission for omission in left_out if not omission.startswith(ABSENT_RESULT_PREFIX)]
+def is_absent_result(omission: str) -> bool:
+    """Return whether an omission says that the workload has written nothing at a path."""
+    return omission.startswith(ABSENT_RESULT_PREFIX)
 
 
 def mentions_result_path(omission: str, path: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +15,7 @@ from deployments.access.logs.text import build_log_notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsCopy, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from dmsweb.backup.contents import BackupOmission
@@ -162,7 +161,7 @@ def _mark_results() -> None:
             explanation = f"they were {NOT_IN_BACKUP}"
             changed = {
                 **build_event_columns(ResultsNotInBackup(event.statement)),
-                "data": asdict(AttemptResults(left_out=(explanation,))),
+                "data": AttemptResults(omissions=(Omission(explanation),)).document(),
             }
             DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
 

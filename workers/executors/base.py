@@ -16,6 +16,7 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Protocol
 
+from capabilities.rules.legacy_text import ABSENT_RESULT_PREFIX
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import ExecCommand, Terminal
@@ -56,6 +57,13 @@ class ExecutorError(Exception):
         self.cause = cause
         self.detail = detail
         self.transient = transient
+
+
+class AbsentPathError(ExecutorError):
+    """An execution has nothing at a path. Sites before release 0.6 recognise that by the start of the sentence."""
+
+    def __init__(self, description: str) -> None:
+        super().__init__(Cause.GONE, f"{ABSENT_RESULT_PREFIX}{description}")
 
 
 class VolumeRescueError(Exception):
@@ -260,8 +268,8 @@ class Streams(Protocol):
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
 
         A relative path begins in the execution's working directory. The archive has one name at its top. If the path
-        is a link, that is what it leads to. ExecutorError `gone` if there is nothing, and also after the last chunk if
-        some files could not be read. Close the archive: an engine keeps the container locked until then.
+        is a link, that is what it leads to. AbsentPathError if there is nothing, and ExecutorError `gone` after the
+        last chunk if some files could not be read. Close the archive: an engine locks the container until then.
         """
 
     def run_inside(

@@ -21,7 +21,6 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.full_disk import require_free_disk
-from capabilities.rules.legacy_text import describe_retained_path
 from capabilities.rules.refusal import Refusal
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import END_KNOWN_AT
@@ -30,7 +29,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.spec.formats.archives import END, ArchiveFilter, InvalidArchiveError, open_archive_file
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, Omission, parse_omissions
 from deployments.storage.files.services import load_recorded_results, record_results
 from deployments.storage.files.site_downloads import build_results_changed_refusal
 from node.machine.rules.quantities import format_byte_size
@@ -61,7 +60,7 @@ class ArchiveInfo:
     version: str = ""
     size: int = 0
     places: tuple[str, ...] = ()
-    left_out: tuple[str, ...] = ()
+    omissions: tuple[Omission, ...] = ()
     awaited: bool = False
 
 
@@ -95,12 +94,14 @@ class SiteResultsSource:
         except Refusal as refusal:
             if refusal.code != "not_found" or self._peer is None:
                 raise
-            return ArchiveInfo(left_out=("the site that ran it no longer has its results",))
+            return ArchiveInfo(omissions=(Omission("the site that ran it no longer has its results"),))
+        places = tuple(str(text)[:PATH_MAX] for text in response.get("Places") or ())[:TEXTS_MAX]
+        left_out = tuple(str(text)[:PATH_MAX] for text in response.get("LeftOut") or ())[:TEXTS_MAX]
         return ArchiveInfo(
             str(response.get("Version") or ""),
             int(response.get("Bytes") or 0),
-            tuple(str(text)[:PATH_MAX] for text in response.get("Places") or ())[:TEXTS_MAX],
-            tuple(str(text)[:PATH_MAX] for text in response.get("LeftOut") or ())[:TEXTS_MAX],
+            places,
+            parse_omissions(left_out, response.get("Omissions"), places),
             response.get("Awaited") is True,
         )
 
@@ -131,7 +132,7 @@ class SiteResultsSource:
 
     def record_on_timeline(self, info: ArchiveInfo) -> None:
         """Write what the other site has said on this site's timeline."""
-        record_results(self._allocation, AttemptResults(info.size, info.places, info.left_out, sifted=True))
+        record_results(self._allocation, AttemptResults(info.size, info.places, info.omissions, sifted=True))
 
     def _request_ranges(self, ranges: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
         if self._peer is None:
@@ -166,9 +167,9 @@ class NodeResultsSource:
 
     def record_on_timeline(self, info: ArchiveInfo) -> None:
         """Say what did not come; the other node has written the rest to the same timeline."""
-        if info.left_out:
+        if info.omissions:
             before = load_recorded_results(self._allocation)
-            record_results(self._allocation, replace(before, left_out=before.left_out + info.left_out))
+            record_results(self._allocation, replace(before, omissions=before.omissions + info.omissions))
 
 
 class AllocationResults:
@@ -258,7 +259,8 @@ def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
             f"they have {format_byte_size(info.size)}, "
             f"and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
         )
-        _give_up(folder, source, info, message, *map(describe_retained_path, filter(None, info.places)))
+        retained = map(Omission.for_retained_path, filter(None, info.places))
+        _give_up(folder, source, info, Omission(message), *retained)
         return
     part = folder / f".results-{int(info.version)}"
     with part.open("ab") as file:
@@ -275,16 +277,16 @@ def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
         _sanitize_archive(part)
     except InvalidArchiveError as error:
         part.unlink()
-        _give_up(folder, source, info, f"they came damaged: {error}")
+        _give_up(folder, source, info, Omission(f"they came damaged: {error}"))
         return
     source.record_on_timeline(info)
     part.replace(folder / RESULTS)
     drop_continued_results(allocation)
 
 
-def _give_up(folder: Path, source: RemoteResultsSource, info: ArchiveInfo, *reasons: str) -> None:
+def _give_up(folder: Path, source: RemoteResultsSource, info: ArchiveInfo, *omissions: Omission) -> None:
     source.record_on_timeline(
-        replace(info, size=0, places=(), left_out=info.left_out + reasons) if reasons else info
+        replace(info, size=0, places=(), omissions=info.omissions + omissions) if omissions else info
     )
     (folder / RESULTS_OVER_MARKER).touch()
 

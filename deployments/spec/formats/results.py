@@ -2,26 +2,92 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, Self
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Any, Self, TypedDict
 
-from capabilities.rules.legacy_text import list_lost_results, mentions_result_path, parse_retained_path
+from capabilities.rules import legacy_text
+from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.formats.paths import normalize_from_root
+
+
+class OmissionKind(StrEnum):
+    """Why something is not among the stored results."""
+
+    ABSENT = "absent"  # the workload has written nothing there
+    LOST = "lost"  # it has, but that was not stored
+    RETAINED = "retained"  # as `LOST`, but the machine that ran it still has all of it
+
+
+class OmissionDocument(TypedDict):
+    """The facts of the sentence at the same position of `left_out`. `kind` is absent, lost or retained."""
+
+    kind: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class Omission:
+    """Something that the results lack, with its sentence. Without a `path` it may concern any of them."""
+
+    text: str
+    kind: OmissionKind = OmissionKind.LOST
+    path: str = ""
+
+    @classmethod
+    def for_retained_path(cls, path: str) -> Self:
+        """Return the omission of a path that is complete only where the allocation ran."""
+        return cls(legacy_text.describe_retained_path(path), OmissionKind.RETAINED, path)
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether the workload wrote content that the site does not have."""
+        return self.kind is not OmissionKind.ABSENT
+
+
+def dump_omissions(omissions: Iterable[Omission]) -> list[OmissionDocument]:
+    """Return the facts that accompany the sentences of `left_out`."""
+    return [{"kind": omission.kind.value, "path": omission.path} for omission in omissions]
+
+
+def parse_omissions(
+    left_out: Sequence[str], documents: object, places: Sequence[str]
+) -> tuple[Omission, ...]:
+    """Return the omissions of an event or a message. Releases before 0.6 have only the sentences."""
+    if not isinstance(documents, list) or len(documents) < len(left_out):
+        return tuple(_parse_legacy_omission(text, places) for text in left_out)
+    return tuple(map(_parse_omission, left_out, documents))
+
+
+def _parse_omission(text: str, document: object) -> Omission:
+    """Return an omission. One of an unknown kind counts as a loss."""
+    fields = document if isinstance(document, dict) else {}
+    kind = next((kind for kind in OmissionKind if kind == fields.get("kind")), OmissionKind.LOST)
+    return Omission(text, kind, str(fields.get("path") or "")[:PATH_MAX])
+
+
+def _parse_legacy_omission(text: str, places: Sequence[str]) -> Omission:
+    if legacy_text.is_absent_result(text):
+        return Omission(text, OmissionKind.ABSENT)
+    if path := legacy_text.parse_retained_path(text):
+        return Omission(text, OmissionKind.RETAINED, path)
+    mentioned = (place for place in places if place and legacy_text.mentions_result_path(text, place))
+    return Omission(text, OmissionKind.LOST, next(mentioned, ""))
 
 
 @dataclass(frozen=True, slots=True)
 class AttemptResults:
     """The results of an attempt.
 
-    `places` has the absolute path for each path in the ensemble, empty if there was nothing. `left_out` has a sentence
-    about all that is missing. `sifted` is false for the archives of release 0.2, which may have harmful entries.
+    `places` has the absolute path for each path in the ensemble, empty if there was nothing. `omissions` has
+    all that is missing. `sifted` is false for the archives of release 0.2, which may have harmful entries.
     `paths` are those of the ensemble. Releases before 0.6 recorded neither them nor the `attempt`.
     """
 
     size: int = 0
     places: tuple[str, ...] = ()
-    left_out: tuple[str, ...] = ()
+    omissions: tuple[Omission, ...] = ()
     sifted: bool = False
     attempt: int = 0
     paths: tuple[str, ...] = ()
@@ -29,20 +95,34 @@ class AttemptResults:
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:
         """Return the results that the data of a timeline event describes."""
-        fields: dict[str, Any] = {
-            name: tuple(value) if isinstance(value, list) else value for name, value in document.items()
-        }
-        return cls(**fields)
+        places = tuple(document.get("places", ()))
+        return cls(
+            size=document.get("size", 0),
+            places=places,
+            omissions=parse_omissions(document.get("left_out", ()), document.get("omissions"), places),
+            sifted=document.get("sifted", False),
+            attempt=document.get("attempt", 0),
+            paths=tuple(document.get("paths", ())),
+        )
+
+    def document(self) -> dict[str, Any]:
+        """Return the data of the timeline event."""
+        return asdict(self) | {"left_out": self.left_out, "omissions": dump_omissions(self.omissions)}
+
+    @property
+    def left_out(self) -> tuple[str, ...]:
+        """The sentences about all that is missing."""
+        return tuple(omission.text for omission in self.omissions)
 
     @property
     def losses(self) -> list[str]:
         """The sentences about content that the attempt wrote, and that is not among its stored results."""
-        return list_lost_results(self.left_out)
+        return [omission.text for omission in self.omissions if omission.is_loss]
 
     @property
     def retained_paths(self) -> list[str]:
         """The paths that are whole only where the allocation ran. One is relative if its node could not resolve it."""
-        return [path for text in self.left_out if (path := parse_retained_path(text))]
+        return [omission.path for omission in self.omissions if omission.kind is OmissionKind.RETAINED]
 
     def resolve_retained_path(self, path: str) -> str:
         """Return the name that the executor has for a path at or below a held one; empty for any other path."""
@@ -61,5 +141,5 @@ class AttemptResults:
             if not (folder.startswith(f"{place}/") or place.startswith(folder))
         ]
         return [
-            text for text in self.losses if not any(mentions_result_path(text, place) for place in others)
+            omission.text for omission in self.omissions if omission.is_loss and omission.path not in others
         ]

@@ -20,6 +20,7 @@ from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.results import dump_omissions
 from deployments.storage.dataset.services import record_dataset_copies
 from deployments.storage.files.messages import (
     AddParts,
@@ -114,7 +115,7 @@ def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
             return ResultsResponse()
         left = saved
     if path is None:
-        return ResultsResponse(left_out=list(left.left_out))
+        return ResultsResponse(left_out=list(left.left_out), omissions=dump_omissions(left.omissions))
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
         data = os.pread(file.fileno(), request.size, request.offset)
@@ -129,6 +130,7 @@ def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
         data=base64.b64encode(data).decode(),
         places=list(left.places),
         left_out=list(left.left_out),
+        omissions=dump_omissions(left.omissions),
     )
 
 

@@ -12,7 +12,9 @@ from deployments.remote.allocation_messages import OfAllocation
 from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
 from deployments.spec.formats.repository import ADDRESS_MAX
+from deployments.spec.formats.results import OmissionDocument
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 
 Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
 Place = Annotated[str, StringConstraints(pattern=r"^/[^\x00]*$", max_length=PATH_MAX)]
@@ -132,6 +134,9 @@ class ResultsResponse(Message):
         description="The absolute path of each in the ensemble; empty if there was nothing.",
     )
     left_out: list[str] = Field([], alias="LeftOut", description="The missing files, in sentences.")
+    omissions: list[Shaped[OmissionDocument]] = Field(
+        [], alias="Omissions", description="The kind and the path for each sentence of `LeftOut`. Since 0.6."
+    )
     awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")
     ticket: str | None = Field(None, alias="Ticket", description="Opens `/ws/site/download/` for a minute.")
 

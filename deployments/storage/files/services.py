@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Container
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 from django.db.models import Q, QuerySet
 
@@ -148,9 +148,9 @@ def get_snapshot_source() -> SnapshotSource:
 def record_results(allocation: Allocation, left: AttemptResults) -> None:
     """Say on the timeline which results an allocation has left."""
     left = replace(left, attempt=allocation.attempt, paths=allocation.parsed_spec.results)
-    event = ResultsStored(allocation.name, left.size, tuple(left.left_out))
+    event = ResultsStored(allocation.name, left.size, left.left_out)
     record_timeline_event(
-        allocation.deployment, EventKind.RESULTS, event, allocation=allocation, **asdict(left)
+        allocation.deployment, EventKind.RESULTS, event, allocation=allocation, **left.document()
     )
 
 

@@ -6,10 +6,10 @@ import shlex
 import time
 from typing import TYPE_CHECKING, Any
 
-from capabilities.rules.legacy_text import list_lost_results
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
+from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
@@ -199,10 +199,11 @@ def print_result_hints(session: Session, document: answers.DeploymentDetail) -> 
             continue
         reported.add(key)
         name = key.rpartition(".")[2]
-        for place in filter(None, event["data"]["places"]):
+        results = AttemptResults.parse(event["data"])
+        for place in filter(None, results.places):
             source = shlex.quote(f"{document['id'][:8]}/{name}:{place}")
             session.output.log(f"results: {DMS} deployments cp {source} .")
-        for text in event["data"]["left_out"]:
+        for text in results.left_out:
             session.output.log(f"results of {name}: {text}")
-        complete &= not list_lost_results(event["data"]["left_out"])
+        complete &= not results.losses
     return complete

@@ -137,8 +137,7 @@ class ResultsDownloader:
         events = self._retry(
             lambda: self._session.pages("/events/", allocation=allocation, kind="results"), deadline
         )
-        data = events[0]["data"] if events else {"places": (), "left_out": ()}
-        left = AttemptResults(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
+        left = AttemptResults.parse(events[0]["data"]) if events else AttemptResults()
         self.problems += self._list_requested_losses(left) if only_requested else left.left_out
         for text in dict.fromkeys(self.problems):
             self._session.output.report_problem(self._problem_prefix + text)

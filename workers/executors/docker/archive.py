@@ -9,8 +9,7 @@ from collections.abc import Generator
 
 from docker.errors import NotFound
 
-from capabilities.rules.legacy_text import ABSENT_RESULT_PREFIX
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import AbsentPathError, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
@@ -52,7 +51,7 @@ def _stream_archive(engine: Engine, document: Container, path: str, display_name
                 headers={"Accept-Encoding": "identity"},
             )
         except NotFound:
-            raise ExecutorError(Cause.GONE, f"{ABSENT_RESULT_PREFIX}{display_name}") from None
+            raise AbsentPathError(display_name) from None
         with response:
             path_stat = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
             yield normalize_path_stat(path, path_stat)["linkTarget"].encode()

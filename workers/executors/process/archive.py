@@ -7,8 +7,7 @@ import posixpath
 from collections.abc import Generator, Iterator
 from itertools import chain
 
-from capabilities.rules.legacy_text import ABSENT_RESULT_PREFIX
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import AbsentPathError, Cause, ExecutorError
 from workers.executors.process.state import ExecutionFolder
 from workers.storage.browse import packer
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
@@ -25,16 +24,18 @@ def open_sandbox_archive(folder: ExecutionFolder, path: str) -> tuple[str, Gener
 
 
 def _stream_archive(folder: ExecutionFolder, place: str) -> Iterator[bytes]:
-    missing = f"{ABSENT_RESULT_PREFIX}{place}, or it is outside of {WORK}"
+    absent = AbsentPathError(f"{place}, or it is outside of {WORK}")
     if not f"{place}/".startswith(f"{WORK}/"):
-        raise ExecutorError(Cause.GONE, missing)
+        raise absent
     unread: list[str] = []
     try:
         # From the folder above, links that begin with /work lead where they do in the sandbox.
         with Tree(os.open(folder.path, FOLDER), only=WORK[1:]) as tree:
             yield from packer.pack_tree_path(tree, place, unread.append, report_special_files=False)[1]
     except FileOperationError as fault:
-        raise ExecutorError(Cause.GONE, missing if fault.code == "not_found" else str(fault)) from None
+        if fault.code == "not_found":
+            raise absent from None
+        raise ExecutorError(Cause.GONE, str(fault)) from None
     except OSError as error:
         raise ExecutorError(Cause.GONE, f"{place} cannot be read: {error.strerror}") from None
     if unread:

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import parse_retained_path
 from deployments.access.worker_interfaces import Terminal
 from deployments.lifecycle.allocation.services.kept_containers import (
     list_kept_containers,
@@ -32,6 +31,7 @@ from deployments.spec.formats.archives import (
     make_root_renamer,
     open_chunk_stream,
 )
+from deployments.spec.formats.results import Omission, OmissionKind
 from deployments.storage.files.services import load_recorded_results, record_results
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
@@ -78,9 +78,10 @@ def expire_held_executions(node: Node, now: datetime) -> None:
         )
     for row in expired:
         left = load_recorded_results(row)
-        omissions = [text for text in left.left_out if not parse_retained_path(text)]
+        omissions = [omission for omission in left.omissions if omission.kind is not OmissionKind.RETAINED]
         record_results(
-            row, replace(left, left_out=(*omissions, "the machine no longer keeps what is missing"))
+            row,
+            replace(left, omissions=(*omissions, Omission("the machine no longer keeps what is missing"))),
         )
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 

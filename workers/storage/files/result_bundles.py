@@ -11,7 +11,6 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.models import Identity
-from capabilities.rules.legacy_text import list_lost_results
 from deployments.lifecycle.chain.waits import build_never_met_refusal
 from deployments.models import Allocation
 from deployments.spec.formats.archives import InvalidArchiveError, extract_subarchive, open_archive_file
@@ -86,11 +85,9 @@ def get_complete_archive(allocation: Allocation, left: AttemptResults) -> Path |
         archive = None
     if allocation.status == Allocation.Status.COMPLETED:
         wrote_none = bool(left.places) and not any(left.places)
-        incomplete = bool(list_lost_results(left.left_out)) or (archive is None and not wrote_none)
+        incomplete = bool(left.losses) or (archive is None and not wrote_none)
     else:  # it may have failed before it could write anything
-        incomplete = bool(
-            left.retained_paths or (archive and any(left.places) and list_lost_results(left.left_out))
-        )
+        incomplete = bool(left.retained_paths or (archive and any(left.places) and left.losses))
     if incomplete:
         reason = "; ".join(left.left_out) or "they have not come, or are no longer kept"
         raise build_never_met_refusal(

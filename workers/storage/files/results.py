@@ -21,7 +21,6 @@ from typing import Final, Self
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
-from capabilities.rules.legacy_text import describe_retained_path, list_lost_results
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
@@ -36,11 +35,11 @@ from deployments.spec.formats.archives import (
     open_archive_file,
     open_chunk_stream,
 )
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from deployments.storage.files.services import record_results
 from node.machine.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
-from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError, Streams
+from workers.executors.base import AbsentPathError, Cause, ExecutionState, Executor, ExecutorError, Streams
 from workers.storage.files.held_executions import measure_held_execution
 from workers.storage.site.attempts import fetch_stored_results
 from workers.streams.log.storage import RESULTS, get_attempt_folder, list_local_log_attempts
@@ -111,14 +110,13 @@ def store_attempt_results(allocation: Allocation, executor: Executor, alive: Cal
     except ExecutorError as error:
         if ran and error.transient:
             return False
-        left, lacking = AttemptResults(left_out=(f"they could not be stored: {error}",)), paths
+        left, lacking = AttemptResults(omissions=(Omission(f"they could not be stored: {error}"),)), paths
     lacking = lacking if ran else []
     allocation.held_bytes = measure_held_execution(allocation, executor) if lacking else 0
     Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
     # A reader that finds the archive needs its paths from the timeline.
-    record_results(
-        allocation, replace(left, left_out=(*left.left_out, *map(describe_retained_path, lacking)))
-    )
+    retained = map(Omission.for_retained_path, lacking)
+    record_results(allocation, replace(left, omissions=(*left.omissions, *retained)))
     if left.places:
         new.replace(archive)
         drop_continued_results(allocation)
@@ -135,16 +133,16 @@ def _write_archive(
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         with ResultsWriter(target, alive) as archive:
             for path in paths:
-                omissions_before = len(archive.left_out)
+                omissions_before = len(archive.omissions)
                 archive.add(executor, execution_id, path)
-                if list_lost_results(archive.left_out[omissions_before:]):
+                if any(omission.is_loss for omission in archive.omissions[omissions_before:]):
                     lacking.append(archive.places[-1] or path)
     except OSError as error:
         logger.warning("storing the results of %s: %s", execution_id, error)
         with suppress(OSError):
             target.unlink()
-        return AttemptResults(left_out=(f"they could not be stored: {error}",)), paths
-    return AttemptResults(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
+        return AttemptResults(omissions=(Omission(f"they could not be stored: {error}"),)), paths
+    return AttemptResults(archive.size, tuple(archive.places), tuple(archive.omissions), sifted=True), lacking
 
 
 def stream_result_path(results: Path, place: str) -> Iterator[bytes]:
@@ -162,12 +160,12 @@ class ResultsLimitError(Exception):
 
 
 class ResultsWriter:
-    """Writes an archive with the results of one attempt; `places` and `left_out` are those of `AttemptResults`."""
+    """Writes an archive with the results of one attempt; `places` and `omissions` are those of `AttemptResults`."""
 
     def __init__(self, path: Path, alive: Callable[[str], None]) -> None:
         self.size = 0
         self.places: list[str] = []
-        self.left_out: list[str] = []
+        self.omissions: list[Omission] = []
         self._path = path
         self._file = path.open("wb", buffering=BUFFER_BYTES)
         self._alive = alive
@@ -201,7 +199,7 @@ class ResultsWriter:
                 self.size, self._count = size, count
                 if not error.transient or number == TRIES - 1:
                     self.places.append("")
-                    self.left_out.append(error.detail)
+                    self._record_error(error, path)
                     return
             self._alive("waiting for the engine, to store its results")
             sleep_unless_stopping(PAUSE_S)
@@ -226,15 +224,23 @@ class ResultsWriter:
         except InvalidArchiveError as error:
             raise ExecutorError(Cause.START_FAILED, f"{place}: {error}", transient=True) from None
         except ResultsLimitError:
-            self.left_out.append(f"the rest of {place} is missing: {self._limit_reason}")
+            self.omissions.append(
+                Omission(f"the rest of {place} is missing: {self._limit_reason}", path=place)
+            )
             return
         try:
             archive.read()
         except ExecutorError as error:  # the entries so far are whole
-            self.left_out.append(error.detail)
+            self._record_error(error, place)
         if self._missing:
             template = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
-            self.left_out.append(f"{template.format(place)} missing: {self._limit_reason}")
+            self.omissions.append(
+                Omission(f"{template.format(place)} missing: {self._limit_reason}", path=place)
+            )
+
+    def _record_error(self, error: ExecutorError, path: str) -> None:
+        kind = OmissionKind.ABSENT if isinstance(error, AbsentPathError) else OmissionKind.LOST
+        self.omissions.append(Omission(error.detail, kind, path))
 
     def _admit_entry(self, size: int) -> bool:
         """Say whether the next entry goes into the archive. Raise ResultsLimitError if it is no use to read on."""

@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
@@ -43,7 +43,9 @@ def run_job(guest, resume="unattended", leased=False):
 
 
 def end_attempt(guest, cause="stopped", number=1, left_out=()):
-    record_results(guest.row("main", number), AttemptResults(1, ("/work/out",), left_out))
+    record_results(
+        guest.row("main", number), AttemptResults(1, ("/work/out",), tuple(map(Omission, left_out)))
+    )
     factories.report_ended(guest.row("main", number), cause, None)
     deployment_advance(guest.key)
 

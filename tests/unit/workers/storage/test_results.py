@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import tarfile
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.formats.archives import END, ArchiveFilter, open_chunk_stream
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
 from workers.remote import results as remote
@@ -102,9 +103,9 @@ def test_results_over_the_size_limit_are_left_out_and_reported(
         for path in ("out", "none", "model"):
             archive.add(executor, "execution", path)
     assert archive.places == ["/work/out", "", "/work/model"]
-    assert archive.left_out == [
-        "1 file of /work/out is missing: results may have 9.76 KiB",
-        "there is no /work/none, or it is outside of /work",
+    assert archive.omissions == [
+        Omission("1 file of /work/out is missing: results may have 9.76 KiB", OmissionKind.LOST, "/work/out"),
+        Omission("there is no /work/none, or it is outside of /work", OmissionKind.ABSENT, "none"),
     ]
     with tarfile.open(tmp_path / "results.tar") as tar:
         assert tar.getnames() == ["work/out", "work/out/empty", "work/out/small", "work/model"]
@@ -130,7 +131,7 @@ def stored(work: Path, *paths: str) -> tuple[list[str], list[str]]:
         for path in paths:
             archive.add(cast(Any, Played(work.parent)), "execution", path)
     with tarfile.open(work.parent / "results.tar") as tar:
-        return tar.getnames(), archive.left_out
+        return tar.getnames(), [omission.text for omission in archive.omissions]
 
 
 def test_symlinked_result_is_stored_as_its_target_content(work: Path) -> None:
@@ -153,9 +154,34 @@ def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.Monkey
     assert left_out == ["the rest of /work/run3 is missing: results may have 3 files and folders"]
 
 
-def test_copy_reports_only_missing_files_below_its_folder() -> None:
+def test_omissions_are_judged_by_their_fields_and_not_by_their_sentences() -> None:
+    omissions = (
+        Omission("there is no room", OmissionKind.LOST, "/out"),
+        Omission("nothing was written", OmissionKind.ABSENT, "/none"),
+        Omission("still on the machine", OmissionKind.RETAINED, "/out"),
+    )
+    stored_data = json.dumps(AttemptResults(1, ("/out", "/logs", ""), omissions).document())
+    left = AttemptResults.parse(json.loads(stored_data))
+    assert left.omissions == omissions
+    assert left.losses == left.list_losses_below("/out") == ["there is no room", "still on the machine"]
+    assert (left.retained_paths, left.list_losses_below("/logs")) == (["/out"], [])
+
+
+@pytest.mark.parametrize("facts", [[{"kind": "of a later release"}], [7], "nonsense", []])
+def test_omission_with_unusable_facts_counts_as_a_loss(facts: object) -> None:
+    assert AttemptResults.parse({"left_out": ["it is gone"], "omissions": facts}).losses == ["it is gone"]
+
+
+def test_results_of_release_0_5_have_retained_paths_by_their_sentences() -> None:
+    left = AttemptResults.parse({"left_out": ["cp can still fetch all of /out from where it ran"]})
+    assert left.retained_paths == ["/out"]
+
+
+def test_copy_of_results_of_release_0_5_reports_only_missing_files_below_its_folder() -> None:
     said = "1 file of /work/out is missing: the disk of the machine is full"
-    left = AttemptResults(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
+    left = AttemptResults.parse(
+        {"places": ["/work/out", "/work/logs", ""], "left_out": [said, "there is no /work/none"]}
+    )
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
     assert left.list_losses_below("/work/logs") == []
 

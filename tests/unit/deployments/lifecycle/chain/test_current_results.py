@@ -42,7 +42,12 @@ def finish(scene, key, content, *left_out):
     folder = storage.get_attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True)
     (folder / storage.RESULTS).write_bytes(pack_inline_files([FileSpec(path="/out", content=content)]))
-    record_results(allocation, AttemptResults(len(content), ("/out",), left_out, sifted=True))
+    record_results(
+        allocation,
+        AttemptResults.parse(
+            {"size": len(content), "places": ["/out"], "left_out": left_out, "sifted": True}
+        ),
+    )
     return key
 
 
