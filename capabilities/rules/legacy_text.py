@@ -7,35 +7,29 @@ field or a code instead.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
-from enum import Enum
 from typing import Final
 
-# Failed checks in bids and refusals
+from capabilities.rules.refusal import Oversize, OversizeScope
+
+# Failed checks in bids and refusals, without `oversize` and `shortage_cause`
+
+_OVERSIZE_PREFIXES: Final = {
+    OversizeScope.THIS_MACHINE: "this machine is too small",
+    OversizeScope.ALL_MACHINES: "no machine is this large",
+}
 
 
-class OversizeScope(Enum):
-    """Which machines could not meet a demand even if they were empty."""
-
-    THIS_MACHINE = "this machine is too small"
-    ALL_MACHINES = "no machine is this large"
+def describe_oversize(oversize: Oversize) -> str:
+    """Return the hint of a failed check whose demand exceeds the hardware."""
+    return f"{_OVERSIZE_PREFIXES[oversize.scope]}: {oversize.advice}"
 
 
-@dataclass(frozen=True, slots=True)
-class OversizeHint:
-    """The hint of a failed check whose demand exceeds the hardware."""
-
-    scope: OversizeScope
-    advice: str
-
-    def __str__(self) -> str:
-        return f"{self.scope.value}: {self.advice}"
-
-    @classmethod
-    def parse(cls, hint: str, scope: OversizeScope) -> OversizeHint | None:
-        """Return the parsed hint, or None if it is not an oversize hint with this scope."""
-        prefix, _, advice = hint.partition(": ")
-        return cls(scope, advice) if prefix == scope.value else None
+def parse_oversize_hint(hint: str) -> Oversize | None:
+    """Return the facts in a sentence of `describe_oversize`, or None for any other hint."""
+    prefix, _, advice = hint.partition(": ")
+    return next(
+        (Oversize(scope, advice) for scope, known in _OVERSIZE_PREFIXES.items() if known == prefix), None
+    )
 
 
 def append_shortage_cause(message: str, cause: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any, Final, TypedDict
 
 DETAIL_MAX: Final = 1_000
@@ -23,6 +24,9 @@ class ReasonDocument(TypedDict, total=False):
     needed: str
     available: str
     hint: str
+    oversize: str
+    oversize_advice: str
+    shortage_cause: str
     subject: str
     peer: str
     file: str
@@ -41,9 +45,31 @@ class ProblemDocument(TypedDict, total=False):
     errors: list[ReasonDocument]
 
 
+class OversizeScope(StrEnum):
+    """Which machines could not meet a demand even if they were empty."""
+
+    THIS_MACHINE = "this_machine"
+    ALL_MACHINES = "all_machines"
+
+
+@dataclass(frozen=True, slots=True)
+class Oversize:
+    """A demand exceeds the hardware. `advice` says what would fit."""
+
+    scope: OversizeScope
+    advice: str
+
+    def document(self) -> dict[str, str]:
+        """Return the members that it adds to a failed check."""
+        return {"oversize": self.scope.value, "oversize_advice": self.advice}
+
+
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """A failed check: its name (`check`), the field or object (`path`), and what would pass (`hint`)."""
+    """A failed check: its name (`check`), the field or object (`path`), and what would pass (`hint`).
+
+    `shortage_cause` says who or what holds the missing capacity. The message says that too.
+    """
 
     check: str
     message: str
@@ -51,11 +77,14 @@ class Reason:
     needed: str = ""
     available: str = ""
     hint: str = ""
+    oversize: Oversize | None = None
+    shortage_cause: str = ""
 
     def document(self) -> dict[str, str]:
         """Return the reason as a JSON object without its empty members."""
-        fields = ("check", "message", "path", "needed", "available", "hint")
-        return {name: value for name in fields if (value := getattr(self, name))}
+        fields = ("check", "message", "path", "needed", "available", "hint", "shortage_cause")
+        document = {name: value for name in fields if (value := getattr(self, name))}
+        return document | self.oversize.document() if self.oversize else document
 
 
 class Refusal(Exception):

@@ -5,10 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from capabilities.rules.legacy_text import OversizeHint, OversizeScope
+from capabilities.rules.legacy_text import describe_oversize
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Reason
-from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help
+from capabilities.rules.refusal import Oversize, OversizeScope, Reason
+from deployments.rules.reasons import (
+    ReasonLine,
+    build_reason_line,
+    can_waiting_help,
+    fill_reason_fields,
+    read_oversize,
+)
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.problems import Problem
 
@@ -75,15 +81,17 @@ def _flag_oversized_nodes(missing: Sequence[str], reasons: Sequence[ReasonLine])
     # A reason about something else, such as a site that did not answer, leaves open whether a larger machine exists.
     if any(reason["subject"] not in missing for reason in reasons):
         return list(reasons)
-    parsed = [(reason, OversizeHint.parse(reason["hint"], OversizeScope.THIS_MACHINE)) for reason in reasons]
+    parsed = [(reason, read_oversize(reason)) for reason in reasons]
     refused = {(reason["subject"], reason["peer"]) for reason in reasons}
     too_small = {(reason["subject"], reason["peer"]) for reason, oversize in parsed if oversize}
     could_fit = {ensemble_node for ensemble_node, _ in refused - too_small}
     flagged: list[ReasonLine] = []
     for reason, oversize in parsed:
         if oversize and reason["subject"] not in could_fit:
-            hint = OversizeHint(OversizeScope.ALL_MACHINES, oversize.advice)
-            flagged.append(reason | {"hint": str(hint)})
+            overall = Oversize(OversizeScope.ALL_MACHINES, oversize.advice)
+            flagged.append(
+                fill_reason_fields({**reason, **overall.document(), "hint": describe_oversize(overall)})
+            )
         else:
             flagged.append(reason)
     return flagged

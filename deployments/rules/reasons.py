@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypedDict, cast
+from typing import NotRequired, TypedDict, cast
 
-from capabilities.rules.refusal import Reason
+from capabilities.rules import legacy_text
+from capabilities.rules.refusal import Oversize, OversizeScope, Reason
 
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
 TRANSIENT = "yes"
@@ -29,14 +30,41 @@ class ReasonLine(TypedDict):
     available: str
     hint: str
     passing: str
+    # Rows and sites of releases before 0.6 lack these. Use `read_oversize` and `read_shortage_cause`.
+    oversize: NotRequired[str]
+    oversize_advice: NotRequired[str]
+    shortage_cause: NotRequired[str]
 
 
-REASON_FIELDS = tuple(ReasonLine.__annotations__)
+_OPTIONAL_FIELDS = ("oversize", "oversize_advice", "shortage_cause")
+REASON_FIELDS = tuple(field for field in ReasonLine.__annotations__ if field not in _OPTIONAL_FIELDS)
 
 
 def build_reason_line(reason: Reason, *, subject: str = "", peer: str = "") -> ReasonLine:
     """Return a failed check as a line with all members, also the empty ones."""
-    return fill_reason_fields({"subject": subject or reason.path, "peer": peer} | reason.document())
+    defaults = dict.fromkeys(_OPTIONAL_FIELDS, "") | {"subject": subject or reason.path, "peer": peer}
+    return fill_reason_fields(defaults | reason.document())
+
+
+def read_oversize(line: ReasonLine) -> Oversize | None:
+    """Return which machines are too small for the demand of a failed check, or None if it failed for another reason."""
+    if "oversize" not in line:
+        return legacy_text.parse_oversize_hint(line.get("hint", ""))
+    scope = next((scope for scope in OversizeScope if scope == line["oversize"]), None)
+    return Oversize(scope, line.get("oversize_advice", "")) if scope else None
+
+
+def exceeds_all_machines(line: ReasonLine) -> bool:
+    """Return whether no machine is large enough for the demand of a failed check."""
+    oversize = read_oversize(line)
+    return oversize is not None and oversize.scope is OversizeScope.ALL_MACHINES
+
+
+def read_shortage_cause(line: ReasonLine) -> str:
+    """Return who or what holds the capacity that a failed check lacks, or an empty string."""
+    if "shortage_cause" not in line:
+        return legacy_text.parse_shortage_causes(line.get("message", ""))
+    return line["shortage_cause"]
 
 
 def can_waiting_help(missing: Iterable[str], reasons: Iterable[ReasonLine]) -> bool:
@@ -78,8 +106,9 @@ def sort_reasons(reasons: Iterable[ReasonLine]) -> list[ReasonLine]:
 
 
 def fill_reason_fields(values: Mapping[str, object]) -> ReasonLine:
-    """Return the line with all members; missing ones are empty."""
-    return cast("ReasonLine", {field: str(values.get(field, "")) for field in REASON_FIELDS})
+    """Return the line with all required members; missing ones are empty."""
+    fields = (*REASON_FIELDS, *(field for field in _OPTIONAL_FIELDS if field in values))
+    return cast("ReasonLine", {field: str(values.get(field, "")) for field in fields})
 
 
 def describe_reason(reason: ReasonLine) -> str:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from capabilities.rules.legacy_text import OversizeHint, OversizeScope
 from capabilities.rules.statements import Statement, statement
-from deployments.rules.reasons import ReasonLine, describe_reason, sort_reasons
+from deployments.rules.reasons import ReasonLine, describe_reason, exceeds_all_machines, sort_reasons
 from deployments.statements.groups import format_group_names, is_unnamed_group
 from deployments.statements.lists import format_names
 from node.pages.rules.formats import format_count
@@ -132,8 +131,9 @@ def build_placement_failure(groups: Sequence[str], lines: Sequence[ReasonLine]) 
     if not lines:
         return NoMachineFits(tuple(groups))
     decisive, *others = sort_reasons(lines)
-    oversize = OversizeHint.parse(decisive.get("hint", ""), OversizeScope.ALL_MACHINES)
-    return NoMachineFits(tuple(groups), build_failed_check(decisive), len(others), oversize is not None)
+    return NoMachineFits(
+        tuple(groups), build_failed_check(decisive), len(others), exceeds_all_machines(decisive)
+    )
 
 
 @statement("no_machine_now")

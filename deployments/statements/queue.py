@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from capabilities.rules.legacy_text import parse_shortage_causes
 from capabilities.rules.statements import Statement, statement
-from deployments.rules.reasons import ReasonLine
+from deployments.rules.reasons import ReasonLine, read_shortage_cause
 from deployments.statements.placement import FailedCheck, build_failed_check
 from node.pages.rules.formats import format_time_span
 
@@ -48,7 +47,7 @@ def _build_need(line: ReasonLine) -> Statement:
     if check in {"ports", "executor"}:
         return FailedCheck(check, message)
     if needed and available and check != "draining":
-        return Shortage(needed, available, parse_shortage_causes(message))
+        return Shortage(needed, available, read_shortage_cause(line))
     return build_failed_check(line)
 
 

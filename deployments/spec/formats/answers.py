@@ -18,7 +18,11 @@ class GivenPort(TypedDict):
 
 
 class Reason(TypedDict, total=False):
-    """A failed check of a machine. `passing` is "yes" if waiting can help."""
+    """A failed check of a machine. `passing` is "yes" if waiting can help.
+
+    `oversize` is "this_machine" or "all_machines" if the demand exceeds the hardware. `shortage_cause` says who or what
+    holds the missing capacity.
+    """
 
     peer: str
     subject: str
@@ -29,6 +33,9 @@ class Reason(TypedDict, total=False):
     available: str
     hint: str
     passing: str
+    oversize: str
+    oversize_advice: str
+    shortage_cause: str
 
 
 class Doubt(TypedDict):

@@ -18,9 +18,10 @@ from django.utils.safestring import SafeString
 
 from capabilities.people.refusal_names import replace_dids_with_names
 from capabilities.people.services import list_team_ids
-from capabilities.rules.legacy_text import OversizeHint, OversizeScope
+from capabilities.rules.refusal import OversizeScope
 from capabilities.rules.statements import Statement
 from deployments.models import Deployment
+from deployments.rules.reasons import ReasonLine, read_oversize
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.statements.groups import format_subject
 from dmsweb.pages.rules import compute_lifetime_bar_length
@@ -152,13 +153,10 @@ def subject_name(subject: str) -> str:
 
 
 @register.filter
-@stringfilter
-def after(advice: str, reason: str) -> str:
-    """Leave out the beginning of a hint if the reason above it says the same."""
-    if OversizeScope.ALL_MACHINES.value not in reason:
-        return advice
-    oversize = OversizeHint.parse(advice, OversizeScope.ALL_MACHINES)
-    return oversize.advice if oversize else advice
+def advice(line: ReasonLine) -> str:
+    """Return the hint of a failed check, without "no machine is this large": the reason above it says that."""
+    oversize = read_oversize(line)
+    return oversize.advice if oversize and oversize.scope is OversizeScope.ALL_MACHINES else line["hint"]
 
 
 @register.filter

@@ -53,7 +53,7 @@ def explain_gpu_shortage(wanted: Sequence[Gpu], supply: GpuSupply, installed: Se
 
     needed, available = _describe_demands(wanted), f"{len(chosen)} free"
     message = "; ".join([f"{needed} wanted, {available}", *clauses])
-    return Reason("gpus", message, "gpus", needed, available, hint)
+    return Reason("gpus", message, "gpus", needed, available, hint, shortage_cause="; ".join(clauses))
 
 
 def _could_meet(wanted: Sequence[Gpu], cards: Sequence[Gpu]) -> bool:

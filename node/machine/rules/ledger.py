@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict, cast
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import OversizeHint, OversizeScope, append_shortage_cause
+from capabilities.rules.legacy_text import append_shortage_cause, describe_oversize
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.refusal import Oversize, OversizeScope, Reason, Refusal
 from node.machine.rules.gpu_choice import GpuSupply
 from node.machine.rules.gpu_shortage import explain_gpu_shortage
 from node.machine.rules.gpu_state import GpuState
@@ -250,14 +250,25 @@ def _annotate_permanent_gaps(
             return gap
         ask_less = f"ask for {offer_gap.available} or less"
         if gap.path in beyond_machine:
-            return replace(gap, hint=str(OversizeHint(OversizeScope.THIS_MACHINE, ask_less)))
-        return replace(
+            oversize = Oversize(OversizeScope.THIS_MACHINE, ask_less)
+            return replace(gap, hint=describe_oversize(oversize), oversize=oversize)
+        return _add_shortage_cause(
             gap,
-            message=append_shortage_cause(gap.message, "the machine has enough, but its offer does not"),
+            "the machine has enough, but its offer does not",
             hint=f"its owner can offer more with {DMS} machines onboard --{offer_gap.check}; or {ask_less}",
         )
 
     return [annotate(gap) for gap in gaps]
+
+
+def _add_shortage_cause(gap: Reason, cause: str, *, hint: str) -> Reason:
+    """Return the gap with one more thing that holds the missing capacity, and with a new hint."""
+    return replace(
+        gap,
+        message=append_shortage_cause(gap.message, cause),
+        shortage_cause="; ".join(filter(None, (gap.shortage_cause, cause))),
+        hint=hint,
+    )
 
 
 def _apply_gpu_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
@@ -291,8 +302,7 @@ def annotate_queue_gaps(
         if gap.check in gaps_by_check:
             annotated.append(gaps_by_check[gap.check])
         else:
-            message = append_shortage_cause(gap.message, f"the rest is kept for {whom}")
-            annotated.append(replace(gap, message=message, hint=hint))
+            annotated.append(_add_shortage_cause(gap, f"the rest is kept for {whom}", hint=hint))
     return tuple(annotated)
 
 
@@ -326,10 +336,8 @@ def _annotate_disk_gap(gap: Reason, view: LedgerView) -> Reason:
     )
     names = " and ".join(held).replace("kept_containers", "stopped deployments").replace("_", " ")
     commands = ", ".join(STORED[name] for name in held)
-    return replace(
-        gap,
-        message=append_shortage_cause(gap.message, sizes),
-        hint=f"delete {names} that nobody needs ({commands}), or {gap.hint}",
+    return _add_shortage_cause(
+        gap, sizes, hint=f"delete {names} that nobody needs ({commands}), or {gap.hint}"
     )
 
 

@@ -12,6 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Deployment
 from deployments.spec.translate import translate_compose
+from dmsweb.pages.templatetags.dms import advice
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
@@ -59,6 +60,8 @@ def test_a_project_that_fits_on_no_single_machine_is_refused_with_the_choices(pe
             "no machine is this large: ask for 1 core or less"
         }
     assert "no machine is this large" in deployment.reason
+    assert [reason["oversize"] for reason in deployment.reasons] == ["all_machines", "all_machines", ""]
+    assert advice(deployment.reasons[0]) == "ask for 1 core or less"
 
 
 def test_waiting_is_advised_only_for_a_machine_that_is_large_enough(people) -> None:

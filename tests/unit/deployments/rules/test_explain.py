@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from capabilities.rules.refusal import Reason
+from capabilities.rules.refusal import Oversize, OversizeScope, Reason
 from deployments.rules.failures import CAUSES, build_failure_reason
 from deployments.rules.reasons import (
     REASON_FIELDS,
     build_reason_line,
     describe_reason,
+    fill_reason_fields,
+    read_oversize,
 )
 from deployments.rules.states import Status
 from deployments.spec.ensemble.model import ResourceSpec
@@ -28,7 +30,7 @@ CPU = {
 
 def test_reason_line_has_every_field() -> None:
     made = build_reason_line(Reason("cpu", "too few", needed="2", available="1"), subject="here", peer="box")
-    assert tuple(made) == REASON_FIELDS
+    assert tuple(made) == (*REASON_FIELDS, "oversize", "oversize_advice", "shortage_cause")
     assert (made["subject"], made["peer"], made["path"]) == ("here", "box", "")
     assert build_reason_line(Reason("x", "y", path="nodes.a"))["subject"] == "nodes.a"
 
@@ -107,3 +109,35 @@ def test_limit_failure_states_the_size_of_the_limit() -> None:
         ]
         == "exit code 3"
     )
+
+
+@pytest.mark.parametrize(
+    ("hint", "oversize"),
+    [
+        ("any words", Oversize(OversizeScope.ALL_MACHINES, "ask for less")),
+        ("no machine is this large: x", None),
+    ],
+)
+def test_demand_is_oversized_by_its_field_and_not_by_its_hint(hint: str, oversize: Oversize | None) -> None:
+    received = fill_reason_fields(build_reason_line(Reason("cpu", "too few", hint=hint, oversize=oversize)))
+    assert read_oversize(received) == oversize
+    assert build_placement_failure(["web"], [received]).exceeds_all_machines is (oversize is not None)
+
+
+@pytest.mark.parametrize(("cause", "suffix"), [("volumes hold it", "; volumes hold it"), ("", "")])
+def test_queue_names_the_shortage_cause_of_the_field_and_not_of_the_message(cause: str, suffix: str) -> None:
+    reason = Reason(
+        "disk", "too little; other words", needed="2 GiB", available="1 GiB", shortage_cause=cause
+    )
+    assert (
+        str(build_queue_reason([build_reason_line(reason)])) == f"waiting: 2 GiB wanted, 1 GiB free{suffix}"
+    )
+
+
+def test_failed_check_of_release_0_5_has_its_facts_in_its_sentences() -> None:
+    line = fill_reason_fields(
+        {"check": "disk", "message": "too little; volumes hold it", "needed": "2 GiB", "available": "1 GiB"}
+        | {"hint": "this machine is too small: ask for less"}
+    )
+    assert read_oversize(line) == Oversize(OversizeScope.THIS_MACHINE, "ask for less")
+    assert str(build_queue_reason([line])) == "waiting: 2 GiB wanted, 1 GiB free; volumes hold it"
