@@ -113,7 +113,7 @@ def is_unavailable_log_notice(text: bytes) -> bool:
     return any(marker in text for marker in _UNAVAILABLE_MARKERS)
 
 
-# Allocation.detail
+# Allocation.detail without `had_oom_kill`
 
 KILLED_PROCESS_SUFFIX: Final = "; one of its processes was killed for memory before"
 

@@ -79,6 +79,7 @@ class Allocation(Recorded):
         "predecessor_ports",
         "max_duration_s",
         "detail",
+        "had_oom_kill",
         "progress",
         "progress_kind",
         "health_detail",
@@ -463,6 +464,13 @@ class Allocation(Recorded):
     )
     detail = models.TextField(
         "reason in words", blank=True, help_text="A sentence that explains why the last attempt ended."
+    )
+    had_oom_kill = models.BooleanField(
+        "a process was killed for memory",
+        null=True,
+        blank=True,
+        help_text="Whether the last attempt ended with an exit code after another process was killed for "
+        "memory. Null if that is unknown.",
     )
     progress = models.CharField(
         max_length=120, blank=True, help_text='The current step of a starting instance, such as "image 62 %".'

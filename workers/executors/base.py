@@ -115,6 +115,8 @@ class Execution:
     cause: Cause | None = None
     exit_code: int | None = None
     detail: str = ""
+    # It has ended with its own exit code, but the kernel had killed another of its processes for memory.
+    had_oom_kill: bool = False
     priv_addr: str = ""
     # The first process of a running container, by the number that its engine knows.
     pid: int = 0

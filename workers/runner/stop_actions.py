@@ -115,9 +115,10 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
         return
     if execution.state is ExecutionState.EXITED:
         cause = execution.cause or Cause.EXIT_CODE
-        yield from finish_attempt(
-            job, ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at)
+        ending = ExecutionEnd(
+            cause, execution.detail, execution.exit_code, execution.ended_at, execution.had_oom_kill
         )
+        yield from finish_attempt(job, ending)
     elif execution.state is ExecutionState.GONE:
         yield from finish_attempt(job, GONE)
 

@@ -162,6 +162,7 @@ class AllocationSerializer(OpenChoicesSerializer[Allocation]):
             "standing",
             "reason",
             "detail",
+            "had_oom_kill",
             "progress",
             "progress_kind",
             "exit_code",

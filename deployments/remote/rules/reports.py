@@ -36,6 +36,7 @@ class ObservedState:
     status: str = ""
     reason: str = ""
     detail: str = ""
+    had_oom_kill: bool | None = None
     progress: str = ""
     progress_kind: str | None = None
     health: str = ""
@@ -88,6 +89,7 @@ class InstanceDocument(TypedDict, total=False):
     status: str
     reason: str
     detail: str
+    had_oom_kill: bool | None
     progress: str
     progress_kind: str | None
     health: str
@@ -150,10 +152,12 @@ class RemoteInstanceReport:
             return str(body.get(name) or "").replace("\x00", "")[: MAX_LENGTHS.get(name, TEXT_MAX)]
 
         code, ports, blocked_by = body.get("exit_code"), body.get("ports"), body.get("in_way")
+        had_oom_kill = body.get("had_oom_kill")
         observed = ObservedState(
             status=read_text("status") if read_text("status") in tuple(AllocationStatus) else "",
             reason=read_text("reason"),
             detail=read_text("detail"),
+            had_oom_kill=had_oom_kill if isinstance(had_oom_kill, bool) else None,
             progress=read_text("progress"),
             progress_kind=next((kind for kind in ProgressKind if kind == body.get("progress_kind")), None),
             health=read_text("health"),

@@ -49,6 +49,7 @@ class ExecutionEnd:
     detail: str = ""
     exit_code: int | None = None
     at: datetime | None = None
+    had_oom_kill: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -185,6 +185,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             progress_kind=None,
             reason="",
             detail="",
+            had_oom_kill=None,
             restart_at=None,
             up_at=None,
             held_bytes=0,
@@ -215,13 +216,15 @@ def _store_ends(ends: Sequence[tuple[Allocation, EndedReport]], now: datetime) -
             Allocation.objects.filter(pk=row.pk).update(attempt=row.attempt, execution_id=row.execution_id)
             create_attempt_rows([row])
     judged = [(row, report.ending, _judge_end(row, report.ending)) for row, report in ends]
-    alike = defaultdict[tuple[Status, Cause, str, int | None], list[str]](list)
+    alike = defaultdict[tuple[Status, Cause, str, int | None, bool], list[str]](list)
     for row, ending, verdict in judged:
-        alike[verdict.status, verdict.cause, ending.detail, ending.exit_code].append(row.pk)
-    for (status, cause, detail, exit_code), keys in alike.items():
+        alike[verdict.status, verdict.cause, ending.detail, ending.exit_code, ending.had_oom_kill].append(
+            row.pk
+        )
+    for (status, cause, detail, exit_code, had_oom_kill), keys in alike.items():
         end = {"detail": detail, "exit_code": exit_code, "ended_at": now}
         Allocation.objects.filter(pk__in=keys).update(
-            status=status, reason=cause, progress="", progress_kind=None, **end
+            status=status, reason=cause, had_oom_kill=had_oom_kill, progress="", progress_kind=None, **end
         )
         AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None).update(cause=cause, **end)
     final = [

@@ -198,6 +198,11 @@ def test_wait_ends_at_its_timeout_and_stops_nothing(
             1,
             "for memory",
         ),
+        (
+            {"outcome": "failed", "reason": "exit_code", "exit_code": 1, "detail": "x", "had_oom_kill": True},
+            1,
+            "continue with more memory",
+        ),
     ],
 )
 def test_run_explains_an_exit_not_caused_by_the_command(

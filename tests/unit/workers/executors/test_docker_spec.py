@@ -176,3 +176,13 @@ def test_inspect_result_is_parsed_into_state_and_times() -> None:
         "2026-01-02T01:04:05.500000000Z"
     )
     assert state.parse_inspected_container({"State": {"Status": "paused"}}).state is ExecutionState.RUNNING
+
+
+@pytest.mark.parametrize(
+    ("code", "oom", "expected"), [(1, True, True), (1, False, False), (137, True, False)]
+)
+def test_own_exit_code_after_a_kill_for_memory_is_flagged(code: int, oom: bool, expected: bool) -> None:
+    execution = state.parse_inspected_container(
+        {"State": {"Status": "exited", "ExitCode": code, "OOMKilled": oom}}
+    )
+    assert execution.had_oom_kill is expected

@@ -104,12 +104,13 @@ def parse_inspected_container(
     labels = (document.get("Config") or {}).get("Labels") or {}
     state = STATES.get(str(container_state.get("Status", "")), ExecutionState.EXITED)
     cause, detail, code = None, "", None
+    oom = bool(container_state.get("OOMKilled")) or ran_out_of_memory
     if state is ExecutionState.EXITED:
         code = int(container_state.get("ExitCode", 0))
         memory = int((document.get("HostConfig") or {}).get("Memory") or 0)
         cause, detail = remembered or classify_exit(
             code,
-            oom=bool(container_state.get("OOMKilled")) or ran_out_of_memory,
+            oom=oom,
             error=str(container_state.get("Error") or ""),
             memory_bytes=memory,
         )
@@ -128,6 +129,7 @@ def parse_inspected_container(
         cause=cause,
         exit_code=code,
         detail=detail,
+        had_oom_kill=oom and cause is Cause.EXIT_CODE,
         priv_addr=get_primary_address(document),
         pid=int(container_state.get("Pid") or 0),
         exposed=list_exposed_ports(document),

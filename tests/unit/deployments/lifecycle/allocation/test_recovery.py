@@ -16,10 +16,14 @@ from hypothesis import strategies as st
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules import recovery
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.lifecycle.allocation.services.health import list_monitored_attempts, record_health_result
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK
 from deployments.models import Allocation, AllocationAttempt, Deployment
+from deployments.remote.rules.reports import RemoteInstanceReport
 from deployments.rules import states
+from deployments.rules.failures import Cause
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
 from node.models import Reservation
 from tests.support.deployments import factories
@@ -385,3 +389,21 @@ def test_restart_limit_tears_down_and_shutdown_during_backoff_completes() -> Non
         factories.report_ended(row, "stopped", None)
     assert deployment_advance(other.pk) == states.COMPLETED
     assert not Reservation.objects.exists()
+
+
+@pytest.mark.django_db
+def test_process_killed_for_memory_is_stored_as_a_field() -> None:
+    web = deploy("one_for_one").allocations.get(name="web")
+    record_allocation_end(web, ExecutionEnd(Cause.EXIT_CODE, "any words", 1, had_oom_kill=True))
+    web.refresh_from_db()
+    assert web.had_oom_kill is True
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"), [({"had_oom_kill": True}, True), ({"had_oom_kill": "x"}, None), ({}, None)]
+)
+def test_process_killed_for_memory_is_optional_in_reports_of_other_sites(
+    body: dict[str, object], expected: bool | None
+) -> None:
+    resent = RemoteInstanceReport.parse(body).document()
+    assert RemoteInstanceReport.parse(resent).observed.had_oom_kill is expected
