@@ -88,7 +88,7 @@ def confirm_healthcheck(allocation: Allocation, healthcheck: Mapping[str, Any]) 
     if healthcheck and healthcheck != (allocation.spec.get("healthcheck") or {}):
         raise Refusal(
             "other_healthcheck",
-            f"{allocation} has another health check: the one of its ensemble",
+            f"{allocation.name} has another health check: the one of its ensemble",
             status=409,
             hint="change it in the ensemble, and update the deployment",
         )

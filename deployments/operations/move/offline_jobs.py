@@ -63,7 +63,7 @@ def require_leaving_jobs(deployment: Deployment, nodes: Collection[str]) -> list
         if obstacle := _find_obstacle(ensemble, job):
             hint = f"wait for the machine, or give up with {DMS} stop {deployment.pk[:8]}"
             raise Refusal(
-                "not_movable", f"{job} cannot continue from a copy: {obstacle}", status=409, hint=hint
+                "not_movable", f"{job.name} cannot continue from a copy: {obstacle}", status=409, hint=hint
             )
     if any(job.desired != Desired.RETIRE for job in jobs):
         require_movable(deployment)

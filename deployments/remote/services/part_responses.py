@@ -130,7 +130,7 @@ def _store_committed_ports(message: DuePartMessage, response: CommitResponse) ->
         try:
             ports = build_instance_ports(row, [port.public for port in assigned])
         except (LookupError, ValueError):
-            raise build_bad_response_refusal(f"the ports of {row} do not match") from None
+            raise build_bad_response_refusal(f"the ports of {row.name} do not match") from None
         host = next((port.host for port in assigned if port.host), response.host or row.host)
         Allocation.objects.filter(pk=row.pk).update(
             ports=ports, host=resolve_reported_host(row.node.site, host)

@@ -13,7 +13,6 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.statements.groups import format_subject
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
@@ -60,9 +59,9 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
     def render(out: Output) -> None:
         out.print_line(f"{response['Name']} is {'stored' if response['New'] else 'changed'}")
         for allocation in response["Restarted"]:
-            out.print_line(f"restarting {format_subject(allocation)}")
+            out.print_line(f"restarting {allocation}")
         for allocation in response["NotRestarted"]:
-            out.print_line(f"not restarted: {format_subject(allocation)}")
+            out.print_line(f"not restarted: {allocation}")
         deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
         if deployments and not restart and not response["New"]:
             out.print_line(

@@ -94,7 +94,7 @@ def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
         if size > limit:
             raise Refusal(
                 TOO_LARGE,
-                f"the container of {instance} has {format_byte_size(size)} of files, "
+                f"the container of {instance.name} has {format_byte_size(size)} of files, "
                 f"and may have {format_byte_size(limit)}",
                 status=409,
                 hint=f"`docker cp` on {instance.node.name} saves them; {DMS} deploy --replace starts without them",

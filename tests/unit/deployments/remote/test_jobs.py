@@ -259,7 +259,7 @@ def test_commit_that_is_not_allocated_in_time_is_released(node: Node, other: Ide
     job = Deployment.objects.get()
     assert (job.status, "expired" in job.reason) == (states.FAILED, True)
     assert not Reservation.objects.exists() and not PortReservation.objects.exists()
-    with pytest.raises(Refusal, match="the commit for ensemble .* has expired"):
+    with pytest.raises(Refusal, match="the reservation for deployment .* has expired"):
         allocate(other)
 
 

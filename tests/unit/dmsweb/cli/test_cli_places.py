@@ -93,9 +93,9 @@ def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
         assert reader.buffer.readline().decode() == f"{ERASE}image 40 %{ERASE}output\r\n"
 
 
-def test_error_message_does_not_rewrite_a_file_name_that_looks_like_a_node_name(capsys):
-    Output().print_problem({"detail": "allocation here.web has no here.txt", "status": 404})
-    assert capsys.readouterr().err == "dms: allocation web has no here.txt\n"
+def test_error_message_is_printed_unchanged(capsys):
+    Output().print_problem({"detail": "worker has no here.txt", "status": 404})
+    assert capsys.readouterr().err == "dms: worker has no here.txt\n"
 
 
 def test_request_is_not_retried_without_the_machine_name_on_an_older_site(monkeypatch, capsys, tmp_path):

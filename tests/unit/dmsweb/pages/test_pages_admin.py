@@ -118,7 +118,7 @@ def test_allocation_actions_invoke_audited_behaviors(people, action, why):
     factories.report_ended(row, "stopped")
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed")
     again = people.client("alice").post(reverse("admin:deployments_allocation_changelist"), data, follow=True)
-    explanation = {"stop": "has already ended", "restart": "while it is Running; start it again"}[action]
+    explanation = {"stop": "has already ended", "restart": "while it is running; start it again"}[action]
     assert re.search(f"<div>Allocation hello[^<]*{explanation}", again.text)
 
 

@@ -102,13 +102,13 @@ def test_list_query_count_is_constant(path, people):
 
 
 def test_detail_page_shows_the_failure_reason_with_resource_numbers(people):
-    deployment = people.deploy("bob", status="Failed", reason="no node can take it", reasons=REASONS)
+    deployment = people.deploy("bob", status="Failed", reason="no machine can take it", reasons=REASONS)
     asked = BidRequest.objects.create(deployment=deployment, request={})
     Bid.objects.create(
         request=asked, node=people.node, ensemble_node="gpu", verdict="refused", reasons=REASONS
     )
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for text in ("What went wrong", "No machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
+    for text in ("What went wrong", "no machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
         assert text in page
     assert "stop-dialog" not in page
     details = people.client("bob").get(f"/deployments/{deployment.pk}/details/").content.decode()

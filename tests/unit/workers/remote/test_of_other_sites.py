@@ -187,7 +187,7 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Lo
     assert not row.stopping
     assert DeploymentEvent.objects.filter(allocation=row).count() == 2
     Deployment.objects.update(status=states.COMPLETED)
-    with pytest.raises(Refusal, match="only while it is Running"):
+    with pytest.raises(Refusal, match="only while it is running"):
         request_allocation_stop(row, actor="did:key:x", name="alice")
 
 

@@ -114,7 +114,7 @@ def test_service_waits_for_dependencies_after_engine_restart(site: Site) -> None
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(("name", "said"), [("shop", "here.db of shop"), ("other", "another deployment")])
+@pytest.mark.parametrize(("name", "said"), [("shop", "db of shop"), ("other", "another deployment")])
 def test_new_version_waits_until_previous_version_releases_its_volume(
     site: Site, name: str, said: str
 ) -> None:

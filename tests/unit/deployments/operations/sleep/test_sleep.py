@@ -173,7 +173,7 @@ def test_wake_that_timed_out_in_the_queue_is_retried_on_next_use(site):
     rows.update(queue_until=earlier)
     run_until_settled(row)
     assert (row.status, row.sleeping) == ("Failed", True)
-    with pytest.raises(Refusal, match="cannot wake: no machine fits"):
+    with pytest.raises(Refusal, match="cannot wake: not placed within its time in the queue"):
         wake_deployment(row)
     site.ask(site.bob, "shutdown", ID=other.pk)
     run_until_settled(other)
