@@ -58,7 +58,9 @@ def claim_unnamed_volumes(
     Raise VolumeBusyError if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
     """
     if inherit and (other := _find_stopping_predecessor(allocation)):
-        raise VolumeBusyError(f"{other.name} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")
+        raise VolumeBusyError(
+            f"{other.name} of {other.deployment.name} ({other.deployment_id[:8]}) has ended"
+        )
     with transaction.atomic():
         Deployment.objects.select_for_update(no_key=True).filter(pk=allocation.deployment_id).exists()
         # Deployments of one name choose in turn.

@@ -153,7 +153,8 @@ def _print_next_step(session: Session, deployment: str) -> None:
 
 def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
     for number, action in enumerate(actions, 1):
-        step = f"{action['action']} {format_subject(action['subject'])}".rstrip()
+        subjects = ", ".join(filter(None, map(format_subject, action["subject"].split(", "))))
+        step = f"{action['action']} {subjects}".rstrip()
         out.print_line(f"{number}. {step}: {action['reason']}")
 
 

@@ -86,9 +86,7 @@ class UploadTarget:
         limits = [NO_LIMIT, *self._read_offer_limit(usage)]
         for writer, used in usage.items():
             left = max(0, _subtract_headroom(compute_allocation_limits(writer).disk_bytes) - used)
-            reason = (
-                f"the disk limit of {writer.name} leaves space for {format_byte_size(left)}; {DISK_LIMIT_HINT}"
-            )
+            reason = f"the disk limit of {writer.name} leaves space for {format_byte_size(left)}; {DISK_LIMIT_HINT}"
             limits.append(DiskLimit(left, reason, f"allocation:{writer.pk}"))
         if volume := self._load_volume():
             if not usage:

@@ -7,7 +7,11 @@ import re
 import pytest
 from django.utils.html import strip_tags
 
-from deployments.models import DeploymentEvent
+from capabilities.statement_columns import build_reason_columns
+from deployments.rules.events import EventKind
+from deployments.services.timeline import record_timeline_event
+from deployments.statements.attempts import ServiceStarted
+from deployments.statements.failures import ServiceFailed, build_end_cause
 from dmsweb.accounts.roles import assign_role
 from dmsweb.pages.views import SHOWN
 from tests.support.rows import create_instance_row
@@ -21,9 +25,10 @@ LISTS = ["/", "/deployments/"]
 def test_list_shows_no_internal_jargon_or_ids(people, path):
     for status in ("Committing", "Running", "Completed"):
         create_instance_row(people.deploy(status=status), people.node, type="task", status="running")
-    failed = people.deploy(status="Failed", reason="allocation here.hello ended with code 1")
+    reason = ServiceFailed("hello", build_end_cause("exit_code", "exit code 1", 1))
+    failed = people.deploy(status="Failed", **build_reason_columns(reason))
     words = strip_tags(people.client("bob").get(path).text)
-    assert "ended with code 1" in words
+    assert "failed with exit code 1" in words
     assert re.findall(r"(?i)ensemble|allocation|orchestrat|committing|here\.\w|did:key", words) == []
     assert failed.pk[:8] not in words
 
@@ -73,16 +78,15 @@ def test_live_list_fragment_keeps_its_node_subscription(people):
 
 
 @pytest.mark.parametrize("path", LISTS)
-def test_failure_reason_uses_the_plain_service_name(people, path):
-    failed = people.deploy(status="Failed", reason="node1.web failed with exit code 3")
-    create_instance_row(failed, people.node, "node1.web", status="failed")
-    assert ">web failed with exit code 3<" in people.client("bob").get(path).text
+def test_failure_reason_keeps_the_name_of_its_service(people, path):
+    reason = ServiceFailed("volume", build_end_cause("exit_code", "exit code 3", 3))
+    people.deploy(status="Failed", **build_reason_columns(reason))
+    assert ">volume failed with exit code 3<" in people.client("bob").get(path).text
 
 
-def test_event_uses_the_plain_service_name_even_if_its_deployment_is_not_listed(people):
+def test_home_shows_the_event_of_a_deployment_that_is_not_listed(people):
     oldest, *_ = [people.deploy(status="Running") for _ in range(SHOWN + 1)]
-    create_instance_row(oldest, people.node, "node1.web", status="running")
-    DeploymentEvent.objects.create(deployment=oldest, kind="allocation", text="node1.web started")
+    record_timeline_event(oldest, EventKind.ALLOCATION, ServiceStarted("web", "pc"))
     page = people.client("bob").get("/").text
     assert "<p>web started</p>" in page
     assert f"row-{oldest.pk}" not in page

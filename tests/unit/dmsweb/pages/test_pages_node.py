@@ -59,7 +59,7 @@ def test_the_node_page_shows_ledger_ports_and_events(people):
         state="allocated", cpu_centicores=50, ram_bytes=GIB, disk_bytes=GIB,
     )  # fmt: skip
     PortReservation.objects.create(node=people.node, port=20_000, allocation_id=f"{'d' * 64}_here.hello")
-    NodeEvent.objects.create(node=people.node, kind="onboarded", text="2 cores onboarded")
+    NodeEvent.objects.create(node=people.node, kind="onboarded", text="2 cores offered")
     path = f"/nodes/{people.node.pk}/"
     for name in ("alice", "bob"):
         page = people.client(name).get(path, {"tab": "work"}).text

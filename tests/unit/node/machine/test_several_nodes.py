@@ -96,7 +96,7 @@ def test_behavior_acts_on_the_node_named_in_the_request(two: tuple[Node, Node]) 
     assert run_and_audit_handler(status, call_on(host), {"Node": further.peer_id}).wire() == {
         "onboarded": False
     }
-    with pytest.raises(Refusal, match="no node 'x'"):
+    with pytest.raises(Refusal, match="no machine 'x'"):
         run_and_audit_handler(status, call_on(host), {"Node": "x"})
 
 

@@ -233,7 +233,7 @@ def test_one_of_several_allocations_is_stopped_alone(place: Place) -> None:
     one, two = deployment.allocations.order_by("name")
     assert factories.started(one)
     one.refresh_from_db()
-    with pytest.raises(Refusal, match="is Provisioning") as refused:
+    with pytest.raises(Refusal, match="is starting") as refused:
         place.ask(place.alice, "stop", ExecutionID=one.execution_id)
     assert "Running" in refused.value.hint
     assert factories.started(two)

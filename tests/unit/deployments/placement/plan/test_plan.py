@@ -245,7 +245,7 @@ def test_planned_actions_match_those_the_engine_applies(node, alice, monkeypatch
     monkeypatch.setattr(advance, "apply_plans", watched)
     run_to_rest(new, old)
     assert answer["actions"] == [
-        {"action": one.verb, "subject": one.subject, "reason": one.reason} for one in applied
+        {"action": one.verb, "subject": one.subject, "reason": str(one.reason or "")} for one in applied
     ]
 
 
