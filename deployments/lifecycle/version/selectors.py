@@ -121,3 +121,11 @@ def has_ever_run(deployment: Deployment) -> bool:
     if deployment.running_at is not None:
         return True
     return deployment.events.filter(kind=EventKind.STATUS, data__to=Status.RUNNING).exists()
+
+
+def find_job_spec(deployment: Deployment) -> AllocationSpec | None:
+    """Return the task of a job, which is a deployment of exactly one task. Return None for any other deployment."""
+    ensemble = find_readable_ensemble(deployment.version_id) if deployment.only_tasks else None
+    if ensemble is None or len(ensemble.allocations) != 1:
+        return None
+    return next(iter(ensemble.allocations.values()))

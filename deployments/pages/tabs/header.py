@@ -19,7 +19,7 @@ from deployments.access.sharing.selectors import SharingParty, list_colleague_na
 from deployments.access.sharing.teams import list_permitted_teams
 from deployments.lifecycle.allocation.rules.results import starts_empty
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
@@ -150,6 +150,11 @@ class DeploymentHeader:
         if self.alone:
             return f"{reverse('deployment-head', args=[self.deployment.pk])}?tab={self.tab}"
         return build_permalink(self.request, self.deployment)
+
+    @cached_property
+    def is_job(self) -> bool:
+        """Whether the deployment is a single task."""
+        return find_job_spec(self.deployment) is not None
 
     @cached_property
     def schedule(self) -> tuple[str, str] | None:

@@ -68,10 +68,10 @@ def load_deployment_header(
     return DeploymentHeader(request, deployment, tab, alone=alone)
 
 
-def show_tab(head: DeploymentHeader, template: str, **more: object) -> HttpResponse:
+def show_tab(head: DeploymentHeader, template: str, *, folder: str = "tabs", **more: object) -> HttpResponse:
     """Render the template of a tab below its head."""
     context = {"head": head, "it": head.deployment, "page": head.page} | more
-    return render(head.request, f"deployments/tabs/{template}.html", context)
+    return render(head.request, f"deployments/{folder}/{template}.html", context)
 
 
 @require_safe
@@ -92,6 +92,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
     return show_tab(
         head,
         "overview",
+        folder="job" if head.is_job else "tabs",
         cards=cards,
         pipeline=load_pipeline(head.identity, deployment.pk),
         followed=choose_followed_logs(page, cards),
