@@ -235,7 +235,7 @@ def test_one_of_several_allocations_is_stopped_alone(place: Place) -> None:
     one.refresh_from_db()
     with pytest.raises(Refusal, match="is starting") as refused:
         place.ask(place.alice, "stop", ExecutionID=one.execution_id)
-    assert "Running" in refused.value.hint
+    assert "running" in refused.value.hint
     assert factories.started(two)
     deployment_advance(deployment.pk)
     assert place.ask(place.alice, "stop", ExecutionID=one.execution_id)["OK"]
