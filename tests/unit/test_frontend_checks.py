@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.template import Context, Origin, Template
-from django.template.loader import render_to_string
+from django.template.loader import get_template, render_to_string
 
 from devtools import frontend
 from tests.support.template_variables import forbid_undefined_variables
@@ -68,3 +68,10 @@ def test_files_are_checked_unless_they_are_exempt():
     checked = frontend.list_checked_files(frontend.TEMPLATES, "*.html")
     assert frontend.TEMPLATES / "pages" / "role_lapse_banner.html" in checked
     assert frontend.read_exemptions().isdisjoint(checked)
+
+
+def test_every_template_compiles():
+    """An unknown filter or tag shows only when its template is loaded, which some pages rarely do."""
+    names = [str(path.relative_to(frontend.TEMPLATES)) for path in frontend.TEMPLATES.rglob("*.html")]
+    assert names
+    assert all(get_template(name) for name in names)

@@ -156,7 +156,9 @@ def subject_name(subject: str) -> str:
 def advice(line: ReasonLine) -> str:
     """Return the hint of a failed check, without "no machine is this large": the reason above it says that."""
     oversize = read_oversize(line)
-    return oversize.advice if oversize and oversize.scope is OversizeScope.ALL_MACHINES else line["hint"]
+    return (
+        oversize.advice if oversize and oversize.scope is OversizeScope.ALL_MACHINES else line.get("hint", "")
+    )
 
 
 @register.filter
