@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from datetime import datetime
@@ -251,11 +251,24 @@ class OfflineResults(Protocol):
     @property
     def taken_at(self) -> datetime: ...
 
+    @property
+    def places(self) -> Mapping[str, str]:
+        """The absolute path of each entry of `results`."""
+
     def describe(self) -> str:
         """Return why these are not the job's current files, and how old they are."""
 
     def pack(self, path: str) -> Iterator[bytes]:
         """Yield an archive of an absolute path or one of `results`. Reading raises KeyError if it is absent."""
+
+    def open(self, command: ExecCommand) -> Terminal:
+        """Look at, read or pack a path."""
+
+
+class OfflineResultsFinder(Protocol):
+    """Finds them. With `is_unreachable` it does so even if the machine does not count as offline."""
+
+    def __call__(self, allocation: Allocation, *, is_unreachable: bool = False) -> OfflineResults | None: ...
 
 
 class SnapshotSource(Protocol):
@@ -294,7 +307,7 @@ class WorkerInterfaces:
     # Returns the store with the original of a dataset's version, from its digest. Raises Refusal.
     original: Callable[[str], FileStore] | None = None
     results: ResultSource | None = None
-    offline_results: Callable[[Allocation], OfflineResults | None] | None = None
+    offline_results: OfflineResultsFinder | None = None
     snapshots: SnapshotSource | None = None
     templates: TemplateStore | None = None
     # Stores the files of a Git repository for an owner, from the owner's DID.

@@ -30,7 +30,7 @@ class FileFacts(TypedDict, total=False):
     """A file, a link with its target `to`, or a folder with some of its `total` entries.
 
     `changed` is in seconds since 1970. `exact` is false if the name is no UTF-8. A `notice` says how old the files
-    are, if they come from the site's copy because their machine is off.
+    are, if they come from the site's copy because their machine is off. The root of a container has its `workdir`.
     """
 
     name: str
@@ -41,6 +41,7 @@ class FileFacts(TypedDict, total=False):
     to: str
     exact: bool
     notice: str
+    workdir: str
     total: int
     entries: list[FileFacts]
 

@@ -24,7 +24,7 @@ from deployments.access.exec.services import (
     record_exec_progress,
 )
 from deployments.access.sharing.checks import find_allocation_refusal
-from deployments.access.worker_interfaces import WORKER_INTERFACES, ExecCommand, Terminal
+from deployments.access.worker_interfaces import WORKER_INTERFACES, ExecCommand, OfflineResults, Terminal
 from deployments.models import Allocation, ExecSession
 from deployments.rules.browsing import validate_file_path
 from deployments.storage.volume.selectors import find_volume_refusal
@@ -38,9 +38,10 @@ SEEN_S = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileBrowser:
-    """The files of an allocation or of a volume, and who works on them."""
+    """The files of an allocation or of a volume, and who works on them. `saved` stands in for the allocation's."""
 
     allocation: Allocation | None = None
+    saved: OfflineResults | None = None
     volume: Volume | None = None
     identity: Identity
     source: str
@@ -101,6 +102,8 @@ class FileBrowser:
         return facts, _prepend_chunk(rest, chunks)
 
     def _open_terminal(self, command: ExecCommand) -> Terminal:
+        if self.saved is not None:
+            return self.saved.open(command)
         if WORKER_INTERFACES.terminals is None:
             raise Refusal("exec_unavailable", "this process cannot reach files", status=503)
         if self.volume is not None:

@@ -117,10 +117,13 @@ def list_job_copies(allocation: Allocation) -> QuerySet[ResultsCopy]:
     )
 
 
-def find_offline_results(allocation: Allocation) -> OfflineResults | None:
-    """Return what this site serves in place of a job's files while the job's machine is off, if it has anything."""
+def find_offline_results(allocation: Allocation, *, is_unreachable: bool = False) -> OfflineResults | None:
+    """Return what this site serves in place of a job's files while the job's machine is off, if it has anything.
+
+    `is_unreachable`: the job's files cannot be read, although its machine may be online.
+    """
     find = WORKER_INTERFACES.offline_results
-    return find(allocation) if find else None
+    return find(allocation, is_unreachable=is_unreachable) if find else None
 
 
 @transaction.atomic

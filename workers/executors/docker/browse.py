@@ -43,8 +43,9 @@ def browse_container(engine: Engine, document: Container, command: ExecCommand) 
     leader = int((document.get("State") or {}).get("Pid") or 0)
     context = _get_user_and_home(document, command) if command.files in FOR_SSH else {}
     capabilities = ["SYS_PTRACE"]
-    if command.files == SCAN:
+    if command.files in (SCAN, "look"):
         context["workdir"] = str((document.get("Config") or {}).get("WorkingDir") or "/")
+    if command.files == SCAN:
         capabilities.append("LEASE")  # a lease shows whether a file is open for writing
     if leader > 1 and os.geteuid() == 0 and is_pid_in_container(leader, str(document["Id"])):
         return FileProcess(

@@ -6,7 +6,8 @@ in a container of its own, which gets their text. The only argument is a JSON do
 For a process without a control group, `belongs_in` names the file in its /proc folder that must contain this name.
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
 user's home folder. `room` has the most bytes that it may write, and what limits them. With
-`space_socket`, it reserves them there instead. The relative paths of a scan begin in `workdir`.
+`space_socket`, it reserves them there instead. The relative paths of a scan begin in `workdir`, which a look
+at the root reports.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -181,7 +182,10 @@ def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
     path = arguments[0] if arguments else "/"
     numbers = [int(word) for word in arguments[1:]]
     if action == "look":
-        out.respond(inspect_tree_path(tree, path, *numbers))
+        facts = inspect_tree_path(tree, path, *numbers)
+        if path == "/" and "workdir" in document:
+            facts["workdir"] = document["workdir"]
+        out.respond(facts)
     elif action == "read":
         out.respond(*read_file_range(tree, path, *numbers))
     elif action == "pack":

@@ -39,6 +39,7 @@ class FileFacts(TypedDict, total=False):
     bytes: int  # of the content that follows
     total: int  # of the entries of a folder
     entries: list[FileFacts]
+    workdir: str  # of the container whose root this is
 
 
 class FileRequest(TypedDict, total=False):

@@ -1,0 +1,98 @@
+"""Reads a job's results: in its container while it runs, and otherwise from the newest that this site has."""
+
+from __future__ import annotations
+
+import posixpath
+from functools import cached_property
+from typing import Final
+
+from django.core.cache import cache
+from pydantic import TypeAdapter, ValidationError
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.access.browse.services import FileBrowser
+from deployments.lifecycle.nodes.selectors import require_online_machine
+from deployments.models import Allocation
+from deployments.monitoring.results.listing import PathInfo, ResultsListing, list_result_files
+from deployments.rules.browsing import ENTRIES_MAX
+from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
+from deployments.storage.files.results_copies import find_offline_results, list_job_copies
+from deployments.storage.files.services import load_recorded_results
+
+# Each folder of a listing is an exec session on the job's machine, so all cards and viewers share one listing.
+LISTING_KEPT_S: Final = 25
+LISTING: Final = TypeAdapter(ResultsListing)
+
+
+class JobResults:
+    """The results of one allocation, for one person. `browser` reads the content of the files that it lists.
+
+    Its methods may wait for another machine, so no page calls them while it is first rendered.
+    """
+
+    def __init__(
+        self, allocation: Allocation, identity: Identity, *, source: str, remote_addr: str = ""
+    ) -> None:
+        """Raise Refusal if the person may not read the allocation's files."""
+        self.allocation = allocation
+        # Nobody can read the container of a job that waits. Of one that has completed, people expect the final results.
+        is_interrupted = allocation.status not in (AllocationStatus.RUNNING, AllocationStatus.COMPLETED)
+        self.saved = find_offline_results(allocation, is_unreachable=is_interrupted)
+        self.browser = FileBrowser(
+            allocation=allocation, saved=self.saved, identity=identity, source=source, remote_addr=remote_addr
+        )
+        if refusal := self.browser.find_refusal(identity):
+            raise refusal
+
+    def list_files(self) -> ResultsListing:
+        """Return the files, as they were some seconds ago. Raise Refusal if they cannot be read at the moment."""
+        allocation = self.allocation
+        saved_at = self.saved.taken_at.timestamp() if self.saved else ""
+        key = f"results-listing:{allocation.pk}:{allocation.attempt}:{allocation.status}:{saved_at}"
+        if (document := cache.get(key)) is not None:
+            return LISTING.validate_python(document)
+        listing = list_result_files(self.places, self.inspect_path)
+        cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
+        return listing
+
+    @cached_property
+    def places(self) -> dict[str, str]:
+        """The absolute path of each entry of `results`, without those that are known to be absent."""
+        allocation = self.allocation
+        names = allocation.parsed_spec.results
+        if self.saved and self.saved.places:
+            places = dict(self.saved.places)
+        elif allocation.status in ALLOCATION_TERMINAL:
+            places = dict(zip(names, load_recorded_results(allocation).places, strict=False))
+        elif self.saved or allocation.status == AllocationStatus.RUNNING:
+            places = self._resolve_declared_paths()
+        else:
+            places = {}
+        return {name: path for name, path in places.items() if path}
+
+    def _resolve_declared_paths(self) -> dict[str, str]:
+        allocation = self.allocation
+        directory = allocation.workload.working_directory
+        paths = {name: posixpath.join(directory, name) for name in allocation.parsed_spec.results}
+        if all(map(posixpath.isabs, paths.values())):
+            return {name: posixpath.normpath(path) for name, path in paths.items()}
+        # The others begin in the working directory of the image, which only the job's machine knows.
+        if copy := list_job_copies(allocation).filter(allocation=allocation).first():
+            return dict(zip(paths, copy.places, strict=True))
+        root = self.inspect_path("/", entries_max=0)
+        workdir = root.workdir if root else "/"
+        return {name: posixpath.normpath(posixpath.join(workdir, path)) for name, path in paths.items()}
+
+    def inspect_path(self, path: str, entries_max: int = ENTRIES_MAX) -> PathInfo | None:
+        """Return what is at a path, or None if there is nothing. Raise Refusal if it cannot be read."""
+        if self.saved is None and self.allocation.status == AllocationStatus.RUNNING:
+            require_online_machine(self.allocation)
+        try:
+            return PathInfo.model_validate(self.browser.run_operation("look", path, 0, entries_max))
+        except ValidationError:
+            raise Refusal("files_failed", "the list of files is invalid", status=502) from None
+        except Refusal as refusal:
+            if refusal.code == "not_found":
+                return None
+            raise
