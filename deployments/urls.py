@@ -6,6 +6,7 @@ from django.urls import path
 
 from deployments import views
 from deployments.lifecycle.allocation import views as allocation_views
+from deployments.monitoring.results import views as results_views
 from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
@@ -46,6 +47,8 @@ urlpatterns = [
     *SELECTION_ROUTES,
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
+    path("<str:pk>/results/card/", results_views.results_card, name="job-results"),
+    path("<str:pk>/results/download/", results_views.download_results, name="job-results-download"),
     path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),
     path("<str:pk>/delete/", views.deployment_delete, name="deployment-delete"),
     path("<str:pk>/allocation/", views.deployment_allocation, name="deployment-allocation"),

@@ -44,4 +44,4 @@ class News(StrEnum):
     GPU_FAILED = "gpu_failed"  # it needs another card
     EVICTED = "evicted"  # the owners of its machine take that back
     DISPLACED = "displaced"  # its machine is lost, or has ended it
-    LIMIT = "limit"  # an allocation is near a limit at which it ends
+    LIMIT = "limit"  # an allocation is near a limit at which it ends, or leaves its GPUs idle

@@ -21,6 +21,7 @@ from dmsweb.client.instances import (
     format_deployment_state,
     format_machine_name,
 )
+from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
 from dmsweb.client.logs import follow_log_lines, read_log_lines
 from dmsweb.client.session import SiteSession
 from dmsweb.client.time_limit import compute_deadline, limit_requests
@@ -158,6 +159,20 @@ class Job:
         if not downloader.download(self.id, instance["id"], only_requested=bool(paths)):
             raise Refusal("results_incomplete", "; ".join(dict.fromkeys(downloader.problems)), status=409)
         return [mapping.here for mapping in mappings]
+
+    def results(self, service: str = "", *, limit: int = 100) -> answers.ResultsSummary:
+        """Return the newest `files` of the results, and the age of the site's `copy`, also while the job runs."""
+        return fetch_newest_results(self._session, self._require_instance_id(service), limit=limit)
+
+    def use(self, service: str = "") -> answers.JobUse:
+        """Return what the job uses of its `gpus`, `memory` and `disk`, and its `cost` so far."""
+        return fetch_job_use(self._session, self._require_instance_id(service))
+
+    def _require_instance_id(self, service: str) -> str:
+        instance = choose_instance(fetch_instances(self._session, self.id), service)
+        if instance is None:
+            raise Refusal("not_placed", f"{self.name} has no machine yet", status=409)
+        return instance["id"]
 
     def _choose_results(self, instance: answers.Allocation, paths: tuple[str, ...]) -> list[str]:
         specs = self._session.deployment(self.id)["ensemble"]["V1"]["allocations"]

@@ -30,8 +30,9 @@ function pictures(one) {
   const count = h.at.length;
   const gpus = (h.gpus || []).at(-1) || [];
   const gpu = (index, name) => (h.gpus || []).map((all) => all[index]?.[name] ?? null);
+  const cpu = h.cpu_percent.map((value) => (value == null ? null : value / (one.cpu_cores_granted || 1)));
   return [
-    { box: "chart-cpu", title: "CPU in percent of one core", say: percent, lines: [["used", h.cpu_percent], ["granted", level(count, one.cpu_cores_granted * 100), true]] },
+    { box: "chart-cpu", title: "CPU in percent of the granted cores", say: percent, lines: [["used", cpu], ["granted", level(count, 100), true]] },
     { box: "chart-memory", title: "Memory", say: size, lines: [["used", h.ram_used_bytes], ["limit", h.ram_limit_bytes.map((value) => value ?? one.ram_limit_bytes), true]] },
     { box: "chart-network", title: "Network", say: speed, lines: [["received", h.rx_bytes_per_s], ["sent", h.tx_bytes_per_s]] },
     { box: "chart-disk", title: "Disk", say: speed, lines: [["read", h.read_bytes_per_s], ["written", h.written_bytes_per_s]] },

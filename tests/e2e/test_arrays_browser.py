@@ -48,7 +48,7 @@ def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results
     expect(page.locator("#array-head h1")).to_contain_text("Finished", timeout=ENDS_MS)
 
     with page.expect_download() as saved:
-        page.get_by_role("link", name="Get results").click()
+        page.get_by_role("link", name="Download results").click()
     with tarfile.open(saved.value.path()) as archive:
         files = {one.name: file.read().decode() for one in archive if (file := archive.extractfile(one))}
     assert "2,bad,done," in files.pop("tasks.csv")

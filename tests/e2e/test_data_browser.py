@@ -108,9 +108,9 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     volume_rows.get_by_role("button", name="Remove this row").click()
     expect(page.locator("#summary")).not_to_contain_text("scans · exists")
     deploy(page)
-    page.get_by_role("link", name="Get results").click(timeout=JOBS_END_MS)
+    expect(page.locator("#deployment-head")).to_contain_text("Finished", timeout=JOBS_END_MS)
     with page.expect_download() as download:
-        page.get_by_role("link", name="Download out").click()
+        page.get_by_role("link", name="Download results").click()
     digest = hashlib.sha256(large_file.read_bytes()).hexdigest()
     assert download.value.path().read_text().split() == ["101", "102", digest, "/data/large.bin"]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tarfile
+
 import pytest
 from playwright.sync_api import expect
 
@@ -30,8 +32,14 @@ def test_files_tab_shows_the_copy_while_the_worker_node_is_off(browser):
                 for width in (1440, 390):
                     with open_window(browser, site, width=width) as window:
                         log_in(window)
-                        page = window.open(f"/deployments/{job.id}/files/")
-                        page.get_by_role("link", name="out", exact=True).click()
+                        page = window.open(f"/deployments/{job.id}/")
+                        card = page.get_by_role("region", name="Results")
+                        expect(card.locator("#results-copy")).to_contain_text("from")
+                        with page.expect_download() as download:
+                            page.get_by_role("link", name="Download results").click()
+                        with tarfile.open(download.value.path()) as archive:
+                            assert "out/weights.md5" in archive.getnames()
+                        card.get_by_role("link", name="All").click()
                         expect(
                             page.get_by_text("rack is unreachable, so this is the site's copy")
                         ).to_be_visible()

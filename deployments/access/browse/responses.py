@@ -25,7 +25,7 @@ def build_download_response(browser: FileBrowser, path: str) -> HttpResponseBase
     path = validate_file_path(path)
     try:
         file_info, chunks = browser.start_operation("read", path, 0, 0)
-        response = _build_stream_response(
+        response = build_stream_response(
             browser, chunks, "application/octet-stream", path.rpartition("/")[2], file_info["bytes"]
         )
         with suppress(ValueError, OverflowError, OSError):  # a workload can give a file any time
@@ -43,7 +43,7 @@ def build_download_response(browser: FileBrowser, path: str) -> HttpResponseBase
         with closing(chunks):
             yield from sanitize_archive(chunks)
 
-    return _build_stream_response(browser, iter_sanitized(), "application/x-tar", f"{name}.tar")
+    return build_stream_response(browser, iter_sanitized(), "application/x-tar", f"{name}.tar")
 
 
 def build_picture_response(browser: FileBrowser, path: str) -> HttpResponseBase:
@@ -62,10 +62,10 @@ def build_picture_response(browser: FileBrowser, path: str) -> HttpResponseBase:
         finally:
             chunks.close()
 
-    return _build_stream_response(browser, iter_content(), kind, "", file_info["bytes"])
+    return build_stream_response(browser, iter_content(), kind, "", file_info["bytes"])
 
 
-def _build_stream_response(
+def build_stream_response(
     browser: FileBrowser, chunks: Iterator[bytes], kind: str, name: str, size: int | None = None
 ) -> HttpResponseBase:
     """Stream the chunks. A browser saves them under `name`; without a name it may show them."""

@@ -8,6 +8,7 @@ from typing import ClassVar
 from django.db.models import Q, QuerySet
 from django.db.models.fields.json import KT
 from django.http import HttpResponseBase
+from django.utils import timezone
 from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_view
 from rest_framework import serializers, viewsets
@@ -34,6 +35,10 @@ from deployments.models import (
     AllocationTombstone,
 )
 from deployments.models.allocation import SERVING_OR_SPARE
+from deployments.monitoring.results.api import NEWEST_RESULTS_ACTIONS, NewestResultsMixin
+from deployments.monitoring.results.job_results import JobResults
+from deployments.monitoring.use.selectors import load_job_use
+from deployments.monitoring.use.serializers import JobUseSerializer
 from deployments.selectors import (
     allocations_visible_to,
     build_instance_id_filter,
@@ -237,14 +242,18 @@ class AllocationListSerializer(serializers.Serializer[None]):
 
 
 @extend_schema_view(list=extend_schema(parameters=[AllocationListSerializer]))
-class AllocationViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
+class AllocationViewSet(
+    BehaviorViewSet, FilesMixin, NewestResultsMixin, viewsets.ReadOnlyModelViewSet[Allocation]
+):
     """Allocations: the workloads of deployments."""
 
     capability: ClassVar = {
         "logs": "/dms/node/deployment/logs",
         "results": EXEC,
         "samples": "/dms/node/allocation/stats",
+        "use": "/dms/node/allocation/stats",
         **dict.fromkeys(FILES_ACTIONS, EXEC),
+        **dict.fromkeys(NEWEST_RESULTS_ACTIONS, EXEC),
         "": "/dms/node/allocations/list",
     }
     verbs: ClassVar = {
@@ -305,6 +314,11 @@ class AllocationViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewS
             source="rest",
             remote_addr=get_caller_address(request),
         )
+
+    def get_job_results(self, request: Request) -> JobResults:
+        """Return the results of the allocation, wherever they are."""
+        identity = get_caller_identity(request)
+        return JobResults(self.get_object(), identity, source="rest", remote_addr=get_caller_address(request))
 
     @extend_schema(
         parameters=[
@@ -370,6 +384,13 @@ class AllocationViewSet(BehaviorViewSet, FilesMixin, viewsets.ReadOnlyModelViewS
     def attempts(self, request: Request, pk: str = "") -> Response:
         """List the attempts of the allocation: why each was started and how it ended, newest first."""
         return build_paginated_response(self, self.get_object().attempts.order_by("-number"))
+
+    @extend_schema(responses=JobUseSerializer)
+    @action(detail=True, filterset_fields=(), search_fields=())
+    def use(self, request: Request, pk: str = "") -> Response:
+        """Say what the allocation uses of its GPUs, memory and disk, and what its deployment has cost so far."""
+        use = load_job_use(self.get_object(), get_caller_identity(request), timezone.now())
+        return Response(JobUseSerializer(use).data)
 
     @paginated_action(AllocationSampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:

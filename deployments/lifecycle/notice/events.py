@@ -26,6 +26,7 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import AllocationStatus, Desired, Resume, UpdateState
 from deployments.services.timeline import build_deployment_path
+from deployments.statements.idle_gpus import GpusIdle
 from deployments.statements.service_notices import ResultsNearlyTooLarge, ServiceNotice
 from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
@@ -247,6 +248,12 @@ def _build_limit_notice(event: DeploymentEvent) -> DeploymentNotice | None:
         percent = statement.notice.percent
         text = f"The results of {row.name} have {percent} % of the size that its machine keeps. The rest would be lost."
         return DeploymentNotice(Kind.NEARLY_USED, f"results:{row.pk}", "has very large results", text)
+    if isinstance(statement, GpusIdle) and not statement.ends_in_s:
+        idle = format_time_span(statement.idle_s)
+        text = f"Its GPU on {statement.machine} has been idle for {idle}. The job may be stuck, or use only the CPU."
+        # One notice covers all pauses and machines, until somebody starts or changes the job.
+        key = f"idle_gpus:{_build_incident_key(event)[0]}"
+        return DeploymentNotice(Kind.NEARLY_USED, key, "does not use its GPU", text)
     left = format_time_span(event.data["idle_gpus"]["end_after_h"] * 3_600)
     text = f"{row.name} does not use its GPUs. It ends in {left} unless it computes by then."
     return DeploymentNotice(Kind.NEARLY_USED, f"line:{event.pk}", "is about to lose its GPUs", text)

@@ -56,6 +56,15 @@ class JobResults:
         cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
 
+    def find_folder(self) -> str:
+        """Return the folder that has all results, or else the closest one above it that exists. Raise Refusal."""
+        path = posixpath.commonpath(self.places.values()) if self.places else "/"
+        while path.strip("/"):
+            if (info := self.inspect_path(path, entries_max=0)) and info.type == "folder":
+                break
+            path = posixpath.dirname(path)
+        return path
+
     @cached_property
     def places(self) -> dict[str, str]:
         """The absolute path of each entry of `results`, without those that are known to be absent."""
@@ -69,7 +78,7 @@ class JobResults:
             places = self._resolve_declared_paths()
         else:
             places = {}
-        return {name: path for name, path in places.items() if path}
+        return {name: path for name, path in places.items() if posixpath.isabs(path)}
 
     def _resolve_declared_paths(self) -> dict[str, str]:
         allocation = self.allocation

@@ -40,6 +40,11 @@ class ResultFile:
     size_bytes: int
     changed_at: datetime
 
+    @property
+    def base_name(self) -> str:
+        """The name without its folders."""
+        return posixpath.basename(self.path)
+
 
 @dataclass(frozen=True, slots=True)
 class ResultsListing:

@@ -27,6 +27,7 @@ from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import describe_access_denial, load_share_levels
+from deployments.storage.files.results_copies import find_offline_results
 from node.actors import invocation
 from node.pages.rules.states import ACTIONS
 from node.periodic.hours import WeeklyHours
@@ -157,6 +158,22 @@ class DeploymentHeader:
         return find_job_spec(self.deployment) is not None
 
     @cached_property
+    def has_results(self) -> bool:
+        """Whether the deployment is a job that names results."""
+        task = find_job_spec(self.deployment)
+        return task is not None and bool(task.results)
+
+    @cached_property
+    def offers_download(self) -> bool:
+        """Whether the head offers the results of a job: it runs, or this site has some or waits for them."""
+        if not (self.may.exec and self.has_results and self.page.allocations):
+            return False
+        row = self.page.allocations[0]
+        if row.pk in self.page.results or row in self.page.reachable:
+            return True
+        return find_offline_results(row, is_unreachable=True) is not None
+
+    @cached_property
     def schedule(self) -> tuple[str, str] | None:
         """The id of its schedule or its hours, and the words of the link there."""
         if key := self.deployment.parent_schedule_id:
@@ -243,6 +260,8 @@ class DeploymentHeader:
                 offered[CHANGE] = SuggestedAction(CHANGE, word, ACTIONS["change"].icon, address)
             return offered.get(kind) or offered.get(CHANGE) or offered.get(START)
         if deployment.shown == states.COMPLETED:
+            if self.offers_download:
+                return None
             return self._find_results_action() or offered.get(LOG)
         return offered.get(START)
 
@@ -259,9 +278,7 @@ class DeploymentHeader:
         rows = [row for row in self.page.allocations if row.pk in self.page.results]
         if not (self.may.exec and rows) or self.tab == "files":
             return None
-        return SuggestedAction(
-            "results", ACTIONS["results"].word, ACTIONS["results"].icon, self.build_files_url(rows[0])
-        )
+        return SuggestedAction("results", "Show results", "folder", self.build_files_url(rows[0]))
 
     def _build_log_url(self) -> str:
         failed = [row for row in self.page.allocations if row.status == Allocation.Status.FAILED]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import secrets
+from contextlib import suppress
+from urllib.parse import urlencode
 
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
@@ -15,7 +17,7 @@ from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import get_caller_address, get_caller_identity
-from deployments.access.browse.services import FileBrowser
+from capabilities.rules.refusal import Refusal
 from deployments.access.browse.views import render_files_page
 from deployments.access.exec.rules import SSH_SUFFIX
 from deployments.access.exec.services import EXEC
@@ -25,6 +27,8 @@ from deployments.lifecycle.allocation.views import STATS, load_usage_rows
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
+from deployments.monitoring.results.job_results import JobResults
+from deployments.monitoring.use.selectors import load_job_use
 from deployments.operations.hook.behaviors import build_hook_info
 from deployments.operations.hook.selectors import may_have_hook
 from deployments.pages.allowances import has_allowance_reason, list_grantable_allowances
@@ -89,11 +93,15 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
     consent = build_consent_banner(request, deployment)
     head.yields = bool(missing_allowances or consent["awaited"] or (page.update and page.update.paused))
     cards = build_service_cards(page, measured=head.may.stats)
+    use = None
+    if head.is_job and head.may.stats and page.allocations:
+        use = load_job_use(page.allocations[0], head.identity, timezone.now())
     return show_tab(
         head,
         "overview",
         folder="job" if head.is_job else "tabs",
         cards=cards,
+        use=use,
         pipeline=load_pipeline(head.identity, deployment.pk),
         followed=choose_followed_logs(page, cards),
         activity=list_recent_activity(page),
@@ -174,9 +182,25 @@ def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
 def first_files(request: HttpRequest, pk: str) -> HttpResponse:
     """Lead to the files or results of the first copy that has any, or say why there are none."""
     head = load_deployment_header(request, pk, "files", EXEC)
+    if address := _find_results_folder_url(head):
+        return redirect(address)
     if rows := head.page.with_files:
         return redirect(head.build_files_url(rows[0]))
     return show_tab(head, "no_files")
+
+
+def _find_results_folder_url(head: DeploymentHeader) -> str:
+    """Return the address of the folder with a job's results; empty if they cannot be read."""
+    if head.has_results and head.page.allocations:
+        allocation = head.page.allocations[0]
+        results = JobResults(
+            allocation, head.identity, source="web", remote_addr=get_caller_address(head.request)
+        )
+        with suppress(Refusal):
+            if results.places:
+                query = urlencode({"path": results.find_folder()})
+                return f"{head.addresses.reverse_route('allocation-files', allocation.name)}?{query}"
+    return ""
 
 
 @require_safe
@@ -226,12 +250,10 @@ def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResp
         raise PermissionDenied(f"you need the capability {EXEC} to see files")
     if reason := describe_access_denial(identity, deployment, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see these files: {reason}")
-    place = FileBrowser(
-        allocation=instance, identity=identity, source="web", remote_addr=get_caller_address(request)
-    )
+    results = JobResults(instance, identity, source="web", remote_addr=get_caller_address(request))
     return render_files_page(
         request,
-        place,
+        results.browser,
         "deployments/tabs/files.html",
         head=DeploymentHeader(request, deployment, "files", alone=True),
         it=deployment,

@@ -21,7 +21,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import WORKER_INTERFACES, OfflineResults
 from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_allocations
-from deployments.models import EXPECTED_TO_RUN, STOPPING, Allocation, Deployment, ResultsCopy
+from deployments.models import EXPECTED_TO_RUN, STOPPING, Allocation, Deployment, DeploymentEvent, ResultsCopy
 from deployments.remote.lending.pauses import list_pauses_for_owner
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
@@ -52,11 +52,12 @@ def iter_jobs_to_copy() -> Iterator[Allocation]:
     offline = {work.instance.pk for work in find_offline_work(instances)}
     for instance in instances.exclude(pk__in=offline).select_related("node").defer("spec"):
         wanted = load_version_allocations(instance.version_id)[instance.name]
-        if wanted.resumes_from_results and _takes_snapshots(instance.node.site):
+        if wanted.resumes_from_results and takes_snapshots(instance.node.site):
             yield instance
 
 
-def _takes_snapshots(site: str) -> bool:
+def takes_snapshots(site: str) -> bool:
+    """Return whether a site's release takes snapshots. The empty name is this site."""
     return not site or any(peer.has_min_release(SNAPSHOTS_SINCE) for peer in Peer.objects.filter(did=site))
 
 
@@ -152,12 +153,17 @@ def record_results_copy(
     return list(outdated.values())
 
 
-def report_copy_failure(allocation: Allocation, reason: str) -> None:
-    """Tell the owner why the results cannot be copied, unless that was said since the last copy."""
+def select_copy_failures(allocation: Allocation) -> QuerySet[DeploymentEvent]:
+    """Return the events about copies that have failed since the last complete one."""
     reports = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsCopyFailed.code)
     if newest := allocation.results_copies.first():
         reports = reports.filter(at__gt=newest.taken_at)
-    if not reports.exists():
+    return reports
+
+
+def report_copy_failure(allocation: Allocation, reason: str) -> None:
+    """Tell the owner why the results cannot be copied, unless that was said since the last copy."""
+    if not select_copy_failures(allocation).exists():
         event = ResultsCopyFailed(allocation.name, reason[:FIELD_MAX])
         record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
 

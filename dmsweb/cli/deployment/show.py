@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NotRequired, cast
 
 import click
 
@@ -13,9 +13,12 @@ from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, Giv
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.deployment.job_resources import print_job_results, print_job_use
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
+from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
@@ -28,6 +31,8 @@ if TYPE_CHECKING:
         allocations: list[answers.Allocation]
         events: list[answers.Event]
         shares: list[answers.Share]
+        results: NotRequired[answers.ResultsSummary]
+        use: NotRequired[answers.JobUse]
 
 
 def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
@@ -140,6 +145,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     document = fetch_full_deployment(
         session, resolve_deployment_name(session, deployment), replaced=replaced, standbys=True
     )
+    _add_job_resources(session, document)
 
     def render(out: Output) -> None:
         out.print_line(format_deployment_heading(document))
@@ -198,6 +204,8 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 name = _format_service_name(allocation)
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
+        print_job_results(out, document.get("results"))
+        print_job_use(out, document.get("use"))
         print_parts_table(out, document["shares"])
         out.print_table(
             build_table(
@@ -226,7 +234,18 @@ def fetch_full_deployment(
         allocation["name"] = f"{allocation['ensemble_node']}.{allocation['name']}"
     events = session.pages(f"/deployments/{document['id']}/events/")
     parts = session.pages("/shares/", deployment=document["id"])
-    return {**document, "allocations": allocations, "events": events, "shares": parts}
+    return cast("FullDeployment", {**document, "allocations": allocations, "events": events, "shares": parts})
+
+
+def _add_job_resources(session: Session, document: FullDeployment) -> None:
+    """Add the `results` and the `use` of a job, as far as the site has them and the person may see them."""
+    instances = [row for row in document["allocations"] if row.get("current", True)]
+    if [row["type"] for row in instances] != ["task"]:
+        return
+    with suppress_missing_or_forbidden():
+        document["results"] = fetch_newest_results(session, instances[0]["id"])
+    with suppress_missing_or_forbidden():
+        document["use"] = fetch_job_use(session, instances[0]["id"])
 
 
 def _format_service_name(allocation: answers.Allocation) -> str:

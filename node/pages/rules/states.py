@@ -153,7 +153,7 @@ STATES: Final[Mapping[str, StateDisplay]] = {
 ACTIONS: Final[Mapping[str, ActionDisplay]] = {
     "deploy": ActionDisplay("Deploy", "rocket", "is deployed"),
     "open": ActionDisplay("Open", "external-link", "is open"),
-    "results": ActionDisplay("Get results", "download", "has given its results"),
+    "results": ActionDisplay("Download results", "download", "has given its results"),
     "start": ActionDisplay("Start", "player-play", "is starting"),
     "stop": ActionDisplay("Stop", "player-stop", "is stopping"),
     "restart": ActionDisplay("Restart", "refresh", "is restarting"),

@@ -84,10 +84,8 @@ def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, 
     assert TOKEN not in page.content()
     deploy(page, "Finished")
 
-    page.locator("#deployment-head").get_by_role("link", name="Get results").click()
-    page.get_by_role("link", name="out", exact=True).click()
     with page.expect_download() as found:
-        page.get_by_role("link", name="Download sum.txt").click()
+        page.get_by_role("region", name="Results").get_by_role("link", name="sum.txt").click()
     assert found.value.path().read_text() == f"42 with {len(TOKEN)} letters\n"
     assert student.complaints == []
 

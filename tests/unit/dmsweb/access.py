@@ -197,7 +197,10 @@ V: peers/<int:pk>/ peers/<int:pk>/rtt/
 V: deployments/new/ jobs/ nodes/ nodes/<uuid:pk>/ nodes/<uuid:pk>/samples/ peers/ teams/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/ api/v1/allocations/(?P<pk>[/]+)/attempts/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/
+TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<pk>[/]+)/results/newest/content/
+TEAM_D: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
+TEAM_V: api/v1/allocations/(?P<pk>[/]+)/use/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/samples/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ deployments/<str:pk>/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ POST:deployments/<str:pk>/leave/
@@ -328,6 +331,7 @@ SEE: /dms/node/allocations/list /dms/node/container/list /dms/node/deployment/in
 SEE: /dms/node/deployment/logs /dms/node/deployment/manifest /dms/node/deployment/status /dms/node/graph
 SEE: /dms/node/vm/list /dms/token/new account/tokens/ api/v1/allocations/ api/v1/allocations/(?P<pk>[/]+)/
 SEE: api/v1/allocations/(?P<pk>[/]+)/attempts/ api/v1/allocations/(?P<pk>[/]+)/logs/
+SEE: api/v1/allocations/(?P<pk>[/]+)/use/
 SEE: api/v1/allocations/(?P<pk>[/]+)/samples/ api/v1/bid-requests/ api/v1/bid-requests/(?P<pk>[/.]+)/ api/v1/bids/
 SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
@@ -349,6 +353,8 @@ USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocatio
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
 USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/
 USE: api/v1/allocations/(?P<pk>[/]+)/files/content/ api/v1/allocations/(?P<pk>[/]+)/results/
+USE: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<pk>[/]+)/results/newest/content/
+USE: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 USE: deployments/<str:pk>/files/<str:allocation>/ deployments/<str:pk>/open/<str:allocation>/<int:port>/
 USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/

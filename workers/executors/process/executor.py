@@ -264,6 +264,7 @@ class ProcessExecutor(BaseExecutor):
                 "belongs": execution_id,
                 "ids": folder.request["ids"],
                 "home": "/work",
+                "workdir": "/work",
             }
             if not folder.request["join"]:
                 where["belongs_in"] = "mountinfo"  # its /work is below the folder of this name

@@ -89,7 +89,7 @@ class CopyReader(ResultsReader):
 class SavedResults:
     """Implements `deployments.access.worker_interfaces.OfflineResults`."""
 
-    machine: str
+    cause: str
     taken_at: datetime
     places: Mapping[str, str]
     reader: ResultsReader
@@ -99,7 +99,7 @@ class SavedResults:
         now = timezone.now()
         age = format_time_span((now - self.taken_at).total_seconds())
         return (
-            f"{self.machine} is unreachable, so this is the site's copy of the results from "
+            f"{self.cause}, so this is the site's copy of the results from "
             f"{format_local_time(self.taken_at, now)}, {age} ago"
         )
 
@@ -126,7 +126,7 @@ class SavedResults:
 def find_offline_results(allocation: Allocation, *, is_unreachable: bool = False) -> SavedResults | None:
     """Return the newest results here of a job whose machine is off, unless they are its final ones.
 
-    `is_unreachable`: the caller has just failed to reach the machine, which may not count as offline yet.
+    `is_unreachable`: the caller cannot reach the job's files, although its machine may not count as offline.
     """
     if not (allocation.parsed_spec.results and (is_unreachable or is_machine_offline(allocation))):
         return None
@@ -138,8 +138,14 @@ def find_offline_results(allocation: Allocation, *, is_unreachable: bool = False
     # The results that an attempt has left at its end are newer than any copy of that attempt.
     if copy is not None and copy.attempt > archive_attempt:
         places = dict(zip(copy.allocation.parsed_spec.results, copy.places, strict=True))
-        return SavedResults(allocation.node.name, copy.taken_at, places, CopyReader(copy))
+        return SavedResults(_describe_cause(allocation), copy.taken_at, places, CopyReader(copy))
     return _load_ended_results(allocation, archive) if archive else None
+
+
+def _describe_cause(allocation: Allocation) -> str:
+    if allocation.status == Allocation.Status.RUNNING or is_machine_offline(allocation):
+        return f"{allocation.node.name} is unreachable"
+    return "The job does not run at the moment"
 
 
 def _parse_attempt(archive: Path, allocation: Allocation) -> int:
@@ -157,4 +163,4 @@ def _load_ended_results(allocation: Allocation, archive: Path) -> SavedResults:
     if (event := events.filter(data__size__gt=0).last()) and event.allocation:
         places = dict(zip(event.allocation.parsed_spec.results, event.data["places"], strict=False))
         taken_at = min(taken_at, event.allocation.ended_at or taken_at)
-    return SavedResults(allocation.node.name, taken_at, places, ResultsReader(str(archive)))
+    return SavedResults(_describe_cause(allocation), taken_at, places, ResultsReader(str(archive)))

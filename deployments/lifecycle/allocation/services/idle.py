@@ -17,6 +17,7 @@ from deployments.lifecycle.allocation.rules.idle import (
 from deployments.models import STOPPING, Allocation, AllocationSample
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.spec.ensemble.fields.allocations import AllocationType
 from deployments.statements.idle_gpus import GpusIdle, GpusUsedAgain
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
@@ -56,7 +57,7 @@ def _check_allocation(row: Allocation, since: datetime, now: datetime) -> str:
     if action is IdleGpuAction.END:
         return f"it left its GPUs idle, and the notice of {format_time_span(hours * 3_600)} is over"
     if action is IdleGpuAction.IN_USE:
-        _record_notice(row, GpusUsedAgain(row.name), in_use=True)
+        _record_notice(row, GpusUsedAgain(row.name), None, in_use=True)
     elif action is IdleGpuAction.WARN:
         event = GpusIdle(
             service=row.name,
@@ -66,7 +67,9 @@ def _check_allocation(row: Allocation, since: datetime, now: datetime) -> str:
             idle_s=NUMBERS.gpu_idle_s,
             ends_in_s=hours * 3_600 or None,
         )
-        _record_notice(row, event, end_after_h=hours)
+        # A service waits for requests, so its owner only hears of an end. A job with an idle GPU is probably stuck.
+        news = News.LIMIT if hours or row.type == AllocationType.TASK else None
+        _record_notice(row, event, news, end_after_h=hours)
     return ""
 
 
@@ -80,7 +83,6 @@ def _find_last_notice(row: Allocation) -> IdleGpuNotice | None:
     return IdleGpuNotice(event.at, bool(data.get("in_use")), float(data.get("end_after_h") or 0))
 
 
-def _record_notice(row: Allocation, event: Statement, **data: float) -> None:
-    news = News.LIMIT if data.get("end_after_h") else None
+def _record_notice(row: Allocation, event: Statement, news: News | None, **data: float) -> None:
     record_timeline_event(row.deployment, EventKind.NOTICE, event, allocation=row, news=news, idle_gpus=data)
     broadcast_deployment_change(row.deployment, [row.node_id])

@@ -195,6 +195,7 @@ def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, ope
     downloads |= {
         "GET /api/v1/allocations/{id}/results/copy/",
         "GET /api/v1/allocations/{id}/results/copy/content/",
+        "GET /api/v1/allocations/{id}/results/newest/content/",
         "GET /api/v1/deployments/{id}/results/earlier/",
     }
     assert read - done == downloads, "the site needs a row for it"

@@ -160,7 +160,8 @@ def test_stopped_deployment_offers_start_as_primary_action(people):
 
 
 def test_finished_task_offers_its_results_as_primary_action(people):
-    row = start_deployment(people, "task")
+    row = start_deployment(people, "task", results=["/out/a.txt"])
+    assert primary(people, row) == ["Download results"]
     end_deployment(row, "completed")
     assert primary(people, row) == ["Read the log"]
     record_timeline_event(
@@ -170,9 +171,9 @@ def test_finished_task_offers_its_results_as_primary_action(people):
         allocation=row.allocations.get(),
         places=["/out/a.txt"],
     )
-    assert primary(people, row) == ["Get results"]
+    assert primary(people, row) == ["Download results"]
+    assert f"/deployments/{row.pk}/results/download/" in extract_main(people, row)
     results = "/deployments/bob/shop/files/web/?path=%2Fout"
-    assert results in extract_main(people, row)
     assert people.client("bob").get(f"/deployments/{row.pk}/files/").url == results
 
 

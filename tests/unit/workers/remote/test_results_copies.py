@@ -27,6 +27,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.services import ensure_peer_identity
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, Deployment, Job, LendingPause, Part, Quota, ResultsCopy
+from deployments.monitoring.results.job_results import JobResults
+from deployments.monitoring.results.summary import ResultsSummary, summarize_results
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.grants import grant_ensemble_access
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, LINK, BundleEntry
@@ -386,6 +388,45 @@ def test_files_come_from_the_copy_only_while_the_machine_is_off(job):
         assert archive.getnames() == ["out", "out/weights"]
         assert archive.extractfile("out/weights").read() == WEIGHTS
     assert "3 h ago" in read_files(job, "pack", "/etc")[0]["error"]["detail"]
+
+
+def summarize(job) -> ResultsSummary:
+    job.row.refresh_from_db()
+    return summarize_results(JobResults(job.row, job.row.owner, source="rest"))
+
+
+@pytest.mark.parametrize(
+    ("model", "change"),
+    [
+        (Part, {"left_at": timezone.now()}),
+        (Allocation, {"status": "pending", "attempt": 2}),
+        (Allocation, {"status": "failed", "reason": "evicted", "ended_at": timezone.now()}),
+    ],
+    ids=["offline", "restarting", "evicted"],
+)
+def test_newest_results_are_listed_from_the_copy_while_the_job_cannot_be_read(job, model, change):
+    run_round(job)
+    model.objects.update(**change)
+    summary = summarize(job)
+    assert [(file.name, file.size_bytes) for file in summary.files] == [("out/weights", len(WEIGHTS))]
+    assert (summary.is_from_copy, summary.copy.taken_at) == (True, ResultsCopy.objects.get().taken_at)
+
+
+def test_summary_says_why_there_is_no_copy_and_does_not_ask_an_offline_machine(job, here):
+    task = factories.make_allocation(
+        results=["out"], executor="docker", execution={"type": "docker", "image": "x"}
+    )
+    deployment = factories.submit_ensemble(here.node, here.person, factories.make_ensemble({"one": task}))
+    Allocation.objects.update(version=deployment.version)
+    Part.objects.update(left_at=timezone.now())
+    summary = summarize(job)
+    assert (summary.files, summary.copy.taken_at) == ((), None)
+    assert "offline" in summary.problem
+    assert "about every 10 min" in summary.copy.reason
+    copy_services.report_copy_failure(job.row, "the disk is too full")
+    assert summarize(job).copy.reason == "The last copy failed: the disk is too full."
+    Peer.objects.update(version="0.5.0")
+    assert "earlier release" in summarize(job).copy.reason
 
 
 @pytest.mark.parametrize(("copied_attempt", "expected"), [(1, b"ended"), (2, WEIGHTS)], ids=["ended", "copy"])

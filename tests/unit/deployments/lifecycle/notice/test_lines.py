@@ -17,7 +17,7 @@ from deployments.engine.desired_state import request_allocation_start, request_a
 from deployments.lifecycle.allocation.services.idle import check_idle_gpus
 from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.lifecycle.notice import events
-from deployments.models import Deployment, DeploymentEvent
+from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.services.stop import request_deployment_stop, stop_overdue_deployments
 from deployments.statements.requests import StopRequested
 from deployments.statements.service_notices import LargestDiskUse
@@ -259,14 +259,40 @@ def test_approaching_disk_limit_sends_one_notice(site: LocalSite) -> None:
     assert list_notices() == [f"nearly_used: job has nearly filled its disk. {text}"]
 
 
-@pytest.mark.parametrize("hours", [0, 2])
-def test_idle_gpu_notice_is_sent_only_if_the_node_will_stop_the_holder(site: LocalSite, hours: int) -> None:
+def test_idle_gpu_notice_says_when_the_node_will_stop_the_holder(site: LocalSite) -> None:
     allocation = start_job(site, make_single_ensemble()).allocations.get()
-    Node.objects.update(preferences={IDLE_GPUS: hours})
+    Node.objects.update(preferences={IDLE_GPUS: 2})
     replace_gpu_samples(allocation, timezone.now(), 0)
     check_idle_gpus(site.node, timezone.now(), remote=False)
     text = "one does not use its GPUs. It ends in 2 h unless it computes by then."
-    assert list_notices() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
+    assert list_notices() == [f"nearly_used: job is about to lose its GPUs. {text}"]
+
+
+@pytest.mark.parametrize("machine_site", ["", "did:key:zlender"])
+def test_owner_of_a_job_gets_one_notice_for_all_idle_phases_of_its_gpu(
+    site: LocalSite, machine_site: str
+) -> None:
+    allocation = start_job(site, make_single_ensemble()).allocations.get()
+    machine = factories.make_node()
+    Node.objects.filter(pk=machine.pk).update(name="gaming-pc", site=machine_site)
+    Allocation.objects.update(node=machine)
+    for load in (0, 0, 90, 0):
+        replace_gpu_samples(allocation, timezone.now(), load)
+        check_idle_gpus(site.node if machine_site else machine, timezone.now(), remote=True)
+    assert DeploymentEvent.objects.filter(code="gpus_idle").count() == 2
+    text = "Its GPU on gaming-pc has been idle for 1 h. The job may be stuck, or use only the CPU."
+    assert list_notices() == [f"nearly_used: job does not use its GPU. {text}"]
+
+
+def test_idle_gpu_of_a_service_or_of_a_guest_sends_no_notice(site: LocalSite) -> None:
+    allocation = start_job(site, make_single_ensemble()).allocations.get()
+    replace_gpu_samples(allocation, timezone.now(), 0)
+    for kind, owner_site in (("service", ""), ("task", "did:key:zguest")):
+        DeploymentEvent.objects.all().delete()
+        Allocation.objects.update(type=kind)
+        Deployment.objects.update(site=owner_site)
+        check_idle_gpus(site.node, timezone.now())
+        assert (DeploymentEvent.objects.get().code, list_notices()) == ("gpus_idle", [])
 
 
 @pytest.mark.sqlite

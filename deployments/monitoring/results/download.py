@@ -1,0 +1,54 @@
+"""The newest results of a job as a download, whether it runs, waits or has ended."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+
+from django.http import HttpResponseBase
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.browse.responses import build_download_response, build_stream_response
+from deployments.access.browse.services import FileBrowser
+from deployments.lifecycle.allocation.logs import format_safe_file_stem
+from deployments.monitoring.results.job_results import JobResults
+from deployments.spec.formats.archives import (
+    BUFFER_BYTES,
+    END,
+    ArchiveFilter,
+    coalesce_chunks,
+    make_root_renamer,
+    open_chunk_stream,
+)
+
+
+def build_results_download(results: JobResults, path: str = "") -> HttpResponseBase:
+    """Return the file or folder at an absolute `path`, or else all results. Raise Refusal if there are none.
+
+    They come as a tar archive, unless they are a single file.
+    """
+    if path:
+        return build_download_response(results.browser, path)
+    infos = {name: results.inspect_path(place, entries_max=0) for name, place in results.places.items()}
+    present = {name: results.places[name] for name, info in infos.items() if info is not None}
+    if not present:
+        raise Refusal("no_results", f"{results.allocation.deployment.name} has no results yet", status=409)
+    if [info and info.type for info in infos.values()] == ["file"]:
+        return build_download_response(results.browser, *present.values())
+    file_name = f"{format_safe_file_stem(results.allocation, 'results')}.tar"
+    chunks = coalesce_chunks(_pack_places(results.browser, present))
+    return build_stream_response(results.browser, chunks, "application/x-tar", file_name)
+
+
+def _pack_places(browser: FileBrowser, places: Mapping[str, str]) -> Iterator[bytes]:
+    """Yield one archive, in which each place has the name that the job's `results` give it."""
+    for name, place in places.items():
+        steps = [step for step in name.split("/") if step not in ("", ".", "..")]
+        top = "/".join(steps) or place.rpartition("/")[2]
+        _, chunks = browser.start_operation("pack", place)
+        with closing(chunks), open_chunk_stream(chunks) as archive:
+            yield from ArchiveFilter(make_root_renamer(os.fsencode(top))).filter_entries(archive)
+            while archive.read(BUFFER_BYTES):  # a session that is not read to its end counts as failed
+                continue
+    yield END

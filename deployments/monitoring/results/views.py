@@ -1,0 +1,59 @@
+"""The card Results, which a job's Overview fetches after it has loaded, and its downloads."""
+
+from __future__ import annotations
+
+from django.contrib.auth.decorators import login_required
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.shortcuts import get_object_or_404, redirect, render
+from django.views.decorators.http import require_safe
+
+from capabilities.caller import get_caller_address, get_caller_identity
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC
+from deployments.models import Deployment
+from deployments.monitoring.results.download import build_results_download
+from deployments.monitoring.results.job_results import JobResults
+from deployments.monitoring.results.summary import summarize_results
+from deployments.selectors import describe_access_denial, visible_to
+from node.pages.requests import flash_refusals, require_page_capabilities
+
+
+@require_safe
+@login_required
+def results_card(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the newest files of a job's results, and the age of their copy."""
+    deployment = _get_deployment_or_404(request, pk)
+    results = _find_job_results(request, deployment)
+    context = {"it": deployment, "results": summarize_results(results) if results else None}
+    response = render(request, "deployments/job/results.html", context)
+    response.headers["Cache-Control"] = "no-store"
+    return response
+
+
+@require_safe
+@login_required
+def download_results(request: HttpRequest, pk: str) -> HttpResponseBase:
+    """Download a job's results, or the file at `path`. If that is not possible, the job's page says why."""
+    deployment = _get_deployment_or_404(request, pk)
+    with flash_refusals(request):
+        if (results := _find_job_results(request, deployment)) is None:
+            raise Refusal("no_results", f"{deployment.name} has no results yet", status=409)
+        return build_results_download(results, request.GET.get("path", ""))
+    return redirect("deployment", deployment.pk)
+
+
+def _get_deployment_or_404(request: HttpRequest, pk: str) -> Deployment:
+    require_page_capabilities(request, EXEC)
+    identity = get_caller_identity(request)
+    deployment: Deployment = get_object_or_404(visible_to(identity), pk=pk)
+    if reason := describe_access_denial(identity, deployment, EXEC):
+        raise PermissionDenied(f"This needs the capability {EXEC} on {deployment.name}: {reason}.")
+    return deployment
+
+
+def _find_job_results(request: HttpRequest, deployment: Deployment) -> JobResults | None:
+    if (allocation := deployment.allocations.first()) is None:
+        return None
+    identity = get_caller_identity(request)
+    return JobResults(allocation, identity, source="web", remote_addr=get_caller_address(request))

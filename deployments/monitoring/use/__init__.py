@@ -1,0 +1,1 @@
+"""A job's use of its limits, and its cost."""

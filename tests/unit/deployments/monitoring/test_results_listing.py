@@ -1,0 +1,57 @@
+"""The bounded listing of the files in a job's results."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+from deployments.monitoring.results.listing import FOLDERS_MAX, PathInfo, list_result_files
+
+
+def make_folder(*entries: PathInfo, total: int | None = None) -> PathInfo:
+    return PathInfo(type="folder", entries=list(entries), total=len(entries) if total is None else total)
+
+
+def make_entry(name: str, changed: int = 1, kind: str = "file", **more) -> PathInfo:
+    return PathInfo(name=name, type=kind, changed=changed, **more)
+
+
+def test_files_of_all_places_are_listed_newest_first_without_links():
+    tree = {
+        "/work/out": make_folder(
+            make_entry("logs", 5, "folder"), make_entry("a", 3), make_entry("l", 9, "link")
+        ),
+        "/work/out/logs": make_folder(make_entry("metrics.csv", 7, size=12)),
+        "/tmp/log": make_entry("log", 5),
+    }
+    listing = list_result_files({"./out/": "/work/out", "/tmp/log": "/tmp/log", "gone": "/gone"}, tree.get)
+    assert [file.name for file in listing.files] == ["out/logs/metrics.csv", "/tmp/log", "out/a"]
+    assert (listing.files[0].path, listing.files[0].size_bytes) == ("/work/out/logs/metrics.csv", 12)
+    assert listing.is_complete
+
+
+def test_limit_of_folders_leaves_out_the_oldest():
+    ages = random.Random(106).sample(range(100), 100)
+    inspected = []
+
+    def inspect(path: str) -> PathInfo:
+        inspected.append(path)
+        if path == "/out":
+            return make_folder(*(make_entry(str(age), age, "folder") for age in ages))
+        return make_folder(make_entry("model.pt", int(Path(path).name)))
+
+    listing = list_result_files({"out": "/out"}, inspect)
+    assert [file.name for file in listing.files] == [f"out/{99 - n}/model.pt" for n in range(FOLDERS_MAX)]
+    assert (len(inspected), listing.is_complete) == (FOLDERS_MAX + 1, False)
+
+
+def test_listing_is_incomplete_if_a_folder_has_more_entries_or_unusable_names():
+    for folder in (make_folder(total=1), make_folder(make_entry("\ufffd", exact=False))):
+        listing = list_result_files({"out": "/out"}, {"/out": folder}.get)
+        assert (listing.files, listing.is_complete) == ((), False)
+
+
+def test_impossible_times_of_files_are_clamped():
+    folder = make_folder(make_entry("early", -(2**62)), make_entry("late", 2**62))
+    listing = list_result_files({"out": "/out"}, {"/out": folder}.get)
+    assert [file.changed_at.year for file in listing.files] == [3000, 1970]
