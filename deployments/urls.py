@@ -6,6 +6,7 @@ from django.urls import path
 
 from deployments import views
 from deployments.lifecycle.allocation import views as allocation_views
+from deployments.monitoring.curves.views import metrics_card
 from deployments.monitoring.results import views as results_views
 from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
@@ -59,6 +60,7 @@ urlpatterns = [
     path("<str:pk>/hook/", hook.hook_set, name="deployment-hook"),
     path("<str:pk>/leave/", views.deployment_leave, name="deployment-leave"),
     path("<str:pk>/shutdown/", views.deployment_shutdown, name="deployment-shutdown"),
+    path("<str:pk>/metrics/", metrics_card, name="deployment-metrics"),
     path("<str:pk>/head/", tabs.head_alone, name="deployment-head"),
     *(make_id_route(*page) for page in PAGES),
     # These come last: an owner and a name could be read into most addresses above.

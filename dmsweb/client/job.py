@@ -23,6 +23,7 @@ from dmsweb.client.instances import (
 )
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
 from dmsweb.client.logs import follow_log_lines, read_log_lines
+from dmsweb.client.metrics import fetch_metrics
 from dmsweb.client.session import SiteSession
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import wait_until_settled, watch_site
@@ -132,6 +133,19 @@ class Job:
             query["tail"] = tail
         read = follow_log_lines if follow else read_log_lines
         return read(self._session, self.id, service, query)
+
+    def metrics(self, service: str = "") -> dict[str, answers.Curve]:
+        """Return the curves from each `metrics.csv` and `metrics.jsonl` in the results, by name, also while it runs.
+
+        A curve has `positions` and `values`; a long one is thinned. What was left out causes a warning.
+        """
+        instance = choose_instance(fetch_instances(self._session, self.id), service)
+        if instance is None:
+            return {}
+        metrics = fetch_metrics(self._session, instance["id"], wait=True)
+        for note in metrics["notes"]:
+            warnings.warn(note, stacklevel=2)
+        return {curve["name"]: curve for curve in metrics["curves"]}
 
     def download(self, *paths: str, into: str | os.PathLike[str] = ".", service: str = "") -> list[Path]:
         """Copy results of the ended job into the folder `into`, and return where they are.

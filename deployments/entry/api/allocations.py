@@ -35,6 +35,8 @@ from deployments.models import (
     AllocationTombstone,
 )
 from deployments.models.allocation import SERVING_OR_SPARE
+from deployments.monitoring.curves.api import JobMetricsSerializer
+from deployments.monitoring.curves.services import load_job_metrics
 from deployments.monitoring.results.api import NEWEST_RESULTS_ACTIONS, NewestResultsMixin
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.use.selectors import load_job_use
@@ -250,6 +252,7 @@ class AllocationViewSet(
     capability: ClassVar = {
         "logs": "/dms/node/deployment/logs",
         "results": EXEC,
+        "results_metrics": EXEC,
         "samples": "/dms/node/allocation/stats",
         "use": "/dms/node/allocation/stats",
         **dict.fromkeys(FILES_ACTIONS, EXEC),
@@ -379,6 +382,12 @@ class AllocationViewSet(
         allocation, identity = self.get_object(), get_caller_identity(request)
         require_deployment_access(identity, allocation.deployment, EXEC)
         return build_copy_response(allocation, identity, request.query_params.get("file", ""))
+
+    @extend_schema(responses=JobMetricsSerializer)
+    @action(detail=True, url_path="results/metrics", filterset_fields=(), search_fields=())
+    def results_metrics(self, request: Request, pk: str = "") -> Response:
+        """Return the curves from each `metrics.csv` and `metrics.jsonl` in the results, also while the job runs."""
+        return Response(JobMetricsSerializer(load_job_metrics(self.get_job_results(request))).data)
 
     @paginated_action(AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:

@@ -14,6 +14,7 @@ from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.job_resources import print_job_results, print_job_use
+from dmsweb.cli.deployment.metrics import find_job_metrics, print_metrics
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
@@ -146,6 +147,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         session, resolve_deployment_name(session, deployment), replaced=replaced, standbys=True
     )
     _add_job_resources(session, document)
+    metrics = find_job_metrics(session, document, document["allocations"])
 
     def render(out: Output) -> None:
         out.print_line(format_deployment_heading(document))
@@ -206,6 +208,8 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
         print_job_results(out, document.get("results"))
         print_job_use(out, document.get("use"))
+        if metrics:
+            print_metrics(out, metrics)
         print_parts_table(out, document["shares"])
         out.print_table(
             build_table(
@@ -220,7 +224,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             )
         )
 
-    session.show(document, render)
+    session.show({**document, "metrics": metrics} if metrics else document, render)
 
 
 def fetch_full_deployment(

@@ -201,6 +201,7 @@ TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<p
 TEAM_D: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/use/
+TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/metrics/ deployments/<str:pk>/metrics/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/samples/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ deployments/<str:pk>/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ POST:deployments/<str:pk>/leave/
@@ -358,6 +359,7 @@ USE: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 USE: deployments/<str:pk>/files/<str:allocation>/ deployments/<str:pk>/open/<str:allocation>/<int:port>/
 USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/
+USE: api/v1/allocations/(?P<pk>[/]+)/results/metrics/ deployments/<str:pk>/metrics/
 MANAGE: /dms/node/allocation/inbox/start /dms/node/allocation/restart /dms/node/allocation/stop
 MANAGE: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/publish /dms/node/deployment/share
 MANAGE: /dms/node/deployment/shutdown /dms/node/deployment/start /dms/node/vm/stop

@@ -1,0 +1,1 @@
+"""The curves of a job, from the metrics files in its results."""

@@ -1,0 +1,1 @@
+"""How metrics files are parsed, thinned and combined."""

@@ -1,0 +1,70 @@
+"""The curves of the files that the real Lightning writes, through a crash and a resume."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+import pytest
+
+from tests.support.deployments.metrics_folder import MetricsFolder
+from tests.support.engine import connect_to_engine
+from tests.support.live.training import IMAGE
+
+pytestmark = pytest.mark.timeout(900)
+# The first run crashes in its third epoch. The loss is the step, plus 100 in the second run.
+TRAINING = """
+import contextlib, json, pathlib, lightning, torch
+from lightning.pytorch.loggers import CSVLogger
+
+states = []
+
+def record_files():
+    states.append({str(path): path.read_bytes().decode() for path in pathlib.Path().glob("**/metrics.csv")})
+
+class Model(lightning.LightningModule):
+    def __init__(self, run):
+        super().__init__()
+        self.run, self.layer = run, torch.nn.Linear(1, 1)
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters())
+
+    def training_step(self, batch):
+        record_files()
+        if (self.run, self.global_step) == (0, 11):
+            raise InterruptedError
+        self.log("train_loss", 100.0 * self.run + self.global_step)
+        return self.layer(batch).sum()
+
+    def validation_step(self, batch):
+        self.log("val_accuracy", self.current_epoch / 4)
+
+batches = torch.utils.data.DataLoader(torch.ones(4, 1))
+for run in (0, 1):
+    logger = CSVLogger(".", flush_logs_every_n_steps=1)
+    trainer = lightning.Trainer(max_epochs=4, logger=logger, log_every_n_steps=1, enable_progress_bar=False)
+    with contextlib.suppress(InterruptedError):
+        trainer.fit(Model(run), batches, batches, ckpt_path=next(pathlib.Path().glob("**/*.ckpt"), None))
+record_files()
+print(json.dumps(states))
+"""
+
+
+def test_curves_follow_lightning_through_a_new_column_and_a_resume(tmp_path):
+    with closing(connect_to_engine()) as engine:
+        output = engine.containers.run(
+            IMAGE.build(), ["python3", "-c", TRAINING], working_dir="/tmp", network_mode="none", remove=True
+        )
+    folder = MetricsFolder(tmp_path)
+    for files in filter(None, json.loads(output.splitlines()[-1])):
+        for name, content in sorted(files.items()):
+            folder.write(content, name)
+        metrics = folder.load_metrics()
+        assert metrics.notes == []
+
+    assert metrics.files == [f"out/lightning_logs/version_{version}/metrics.csv" for version in (1, 0)]
+    assert folder.load_points() == {
+        "train_loss": [(step, step if step < 8 else 100 + step) for step in range(16)],
+        "val_accuracy": [(3, 0), (7, 0.25), (11, 0.5), (15, 0.75)],
+    }

@@ -1,0 +1,10 @@
+from __future__ import annotations
+
+import pytest
+
+from tests.support.deployments.metrics_folder import MetricsFolder
+
+
+@pytest.fixture
+def folder(tmp_path) -> MetricsFolder:
+    return MetricsFolder(tmp_path)
