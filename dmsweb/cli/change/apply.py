@@ -18,6 +18,8 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.deploy import submit_and_report
 from dmsweb.cli.deployment.source import (
     SourceOptions,
+    choose_files,
+    file_arguments,
     find_project_outline,
     load_ensemble_text,
     source_options,
@@ -34,6 +36,7 @@ from dmsweb.client.submission import DeploymentOptions
     help="Create a deployment, or change it to its next version. It shows the difference first, and replaces only "
     "what differs. An earlier --on, --own-machines, --max-runtime or resize holds until you change or --reset it.",
 )
+@file_arguments
 @source_options
 @click.option(
     "--name",
@@ -61,6 +64,7 @@ from dmsweb.client.submission import DeploymentOptions
 @change_options
 def apply(
     session: Session,
+    named_files: tuple[str, ...],
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
@@ -76,6 +80,7 @@ def apply(
     how: ChangeOptions,
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
+    files = choose_files(named_files, files)
     choices = DeploymentOptions(on=on, own_machines=own_machines, max_runtime_s=max_runtime).build_request()
     choices |= build_reset_fields(resets, on=on, own_machines=own_machines, max_runtime=max_runtime)
     uploads = Uploads(site=session)

@@ -21,6 +21,8 @@ from dmsweb.cli.deployment.project import fetch_display_name
 from dmsweb.cli.deployment.show import print_inherited_publications, print_placement_warnings
 from dmsweb.cli.deployment.source import (
     SourceOptions,
+    choose_files,
+    file_arguments,
     load_ensemble_text,
     print_volume_status,
     source_options,
@@ -32,6 +34,7 @@ from dmsweb.client.submission import DeploymentOptions
 
 
 @cli_command("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")
+@file_arguments
 @source_options
 @click.option(
     "--name",
@@ -83,6 +86,7 @@ from dmsweb.client.submission import DeploymentOptions
 @accept_price_option
 def deploy(
     session: Session,
+    named_files: tuple[str, ...],
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
@@ -105,6 +109,7 @@ def deploy(
     yes: bool,
 ) -> None:
     """Invoke /dms/node/deployment/new."""
+    files = choose_files(named_files, files)
     if array is not None and (replace or queue_for is not None):
         raise click.UsageError("an array excludes --replace and --queue-for")
     if resets and not replace:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Mapping
 from typing import cast
 
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from deployments.statements.groups import format_subject
 from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.common.completion import complete_deployment_names
@@ -18,6 +16,7 @@ from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
+from dmsweb.cli.deployment.project import deployment_exists
 from dmsweb.cli.deployment.show import format_reason_sentence, print_placement_warnings, print_reasons_table
 from dmsweb.cli.deployment.source import (
     SourceOptions,
@@ -82,7 +81,9 @@ def _describe_drain(response: answers.DrainResponse) -> str:
     help="Show what the site would do with an ensemble now, and where it would run or why it cannot. "
     "For a DEPLOYMENT, show its next step and what it waits for.",
 )
-@click.argument("deployment", default="", shell_complete=complete_deployment_names)
+@click.argument(
+    "deployment", default="", metavar="[FILE|DEPLOYMENT]", shell_complete=complete_deployment_names
+)
 @source_options
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
 @click.option("--name", default="", help="Name of the deployment, as for deploy.")
@@ -104,8 +105,16 @@ def plan(
     own_machines: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the deployment cannot be placed now."""
-    if deployment:
-        if any((files, profiles, env_files, strict, name, queue, replace, on, own_machines)):
+    has_file_options = any((profiles, env_files, strict, name, queue, replace, on, own_machines))
+    # A deployment comes before a file of the same name.
+    if (
+        not files
+        and _is_file(deployment)
+        and (has_file_options or not deployment_exists(session, deployment))
+    ):
+        files = (deployment,)
+    elif deployment:
+        if files or has_file_options:
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
         _print_next_step(session, deployment)
         return
@@ -131,15 +140,12 @@ def plan(
         session.exit(EXIT_FAILED)
 
 
+def _is_file(word: str) -> bool:
+    return word == "-" or os.path.isfile(word)  # noqa: PTH113  # Path raises for long names
+
+
 def _print_next_step(session: Session, deployment: str) -> None:
-    try:
-        response = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
-    except Refusal as refusal:
-        if refusal.code == "not_found" and os.path.isfile(deployment):  # noqa: PTH113  # Path raises for long names
-            raise click.UsageError(
-                f"for a file, write {DMS} deployments plan -f {shlex.quote(deployment)}"
-            ) from None
-        raise
+    response = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
 
     def render(out: Output) -> None:
         _print_actions(out, response["Plan"]["actions"])

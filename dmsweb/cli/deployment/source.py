@@ -68,6 +68,16 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
+file_arguments = click.argument("named_files", metavar="[FILE]...", nargs=-1)
+
+
+def choose_files(arguments: tuple[str, ...], options: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the files that are named as arguments, or with -f. Beside -f, an argument is probably a mistake."""
+    if arguments and options:
+        raise click.UsageError(f"unexpected extra argument ({arguments[0]}): the file is already named")
+    return arguments or options
+
+
 def load_ensemble_text(
     session: Session, source: SourceOptions, uploads: Uploads | None = None, *, strict: bool
 ) -> tuple[str, list[Doubt]]:

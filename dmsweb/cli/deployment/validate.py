@@ -12,7 +12,7 @@ from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.translate import Translation
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.source import SourceOptions, read_source, source_options
+from dmsweb.cli.deployment.source import SourceOptions, file_arguments, read_source, source_options
 from dmsweb.client.files.ensemble_file import format_problem_line, parse_ensemble_file
 from dmsweb.client.files.source import list_compose_differences
 from dmsweb.client.files.uploads import Uploads
@@ -24,12 +24,12 @@ from dmsweb.client.optional_requests import warn_on_refusal
     help="Check an ensemble or compose files (- reads standard input); default: the compose file in this folder. "
     "Needs no running site.",
 )
-@click.argument("named", metavar="[FILE]...", nargs=-1)
+@file_arguments
 @source_options
 @click.option("--strict", is_flag=True, help="Exit with code 1 for warnings, too.")
 def validate(
     session: Session,
-    named: tuple[str, ...],
+    named_files: tuple[str, ...],
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
@@ -40,7 +40,7 @@ def validate(
     With --json, the document is {valid, errors[], warnings[]}. What differs from compose is a warning.
     """
     file, loaded = read_source(
-        session, SourceOptions((*files, *named), profiles, env_files), Uploads(site=session)
+        session, SourceOptions((*files, *named_files), profiles, env_files), Uploads(site=session)
     )
     if isinstance(loaded, Translation):
         parsed = EnsembleParseResult(loaded.ensemble, loaded.errors, tuple(list_compose_differences(loaded)))

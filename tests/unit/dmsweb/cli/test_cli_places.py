@@ -57,6 +57,23 @@ def test_on_option_selects_the_machine_by_name(dms, machine, line):
     assert machine.peer_id in Deployment.objects.get().source
 
 
+@pytest.mark.parametrize("verb", ["deploy", "apply"])
+def test_file_can_be_named_without_an_option(dms, machine, verb):
+    assert "the file is already named" in dms(f"{verb} box -f box.json", 2)
+    dms(f"{verb} box.json")
+    assert Deployment.objects.get().name == "box"
+
+
+def test_plan_takes_a_file_unless_a_deployment_has_its_name(dms, machine):
+    for path in ("box.json", "./box.json", Path("box.json").resolve()):
+        assert "NET_RAW" in dms(f"plan {path}")
+    dms("deploy box.json")
+    next_step = dms("plan box")
+    Path("box.json").rename("box")
+    assert dms("plan box") == next_step
+    assert "NET_RAW" in dms("plan box --name other") and "NET_RAW" not in next_step
+
+
 def test_empty_machine_name_is_refused(dms):
     assert "the name is empty" in dms("deploy -f ensemble.json --on=", 2)
 
