@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.version import is_version_at_least
-from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables
+from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
 from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import ProblemReport
@@ -34,7 +34,6 @@ from dmsweb.client.session import SiteSession
 from node.machine.rules.executors import get_abilities
 
 NODE: Final = "here"
-LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
 FOLDER: Final = "/work"
 CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
@@ -129,7 +128,7 @@ class SingleTask:
             node["ports"] = [parse_port_option(text) for text in self.ports]
         return {
             "version": "V1",
-            "metadata": {"name": self.name or self._format_default_name()},
+            "metadata": {"name": self.name or derive_job_name(" ".join([self.image, *self.command]))},
             "allocations": {SINGLE_JOB_NAME: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
@@ -173,10 +172,6 @@ class SingleTask:
             if self.ram is None:
                 ram.update(size=RAM_WITH_GPU, limit="offer")
         return resources
-
-    def _format_default_name(self) -> str:
-        # A script may have several lines, but a name may not.
-        return " ".join(" ".join([self.image, *self.command]).split())[:LONGEST_NAME]
 
 
 def validate_env_option(text: str) -> str:

@@ -19,7 +19,7 @@ allocations:
       environment: {{ variables }}
       shm_size: 1g
     volume: {{ volumes }}
-    results: [/results, out]
+    results: {{ results }}
 nodes:
   here:
     allocations: [main]

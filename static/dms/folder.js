@@ -158,17 +158,26 @@ function take(digest, name, done) {
   say(line ? `${done} (line ${line})` : `no execution of a container in the text; its digest is ${digest}`, !line);
 }
 
-async function travel(name, all) {
+const countFiles = (entries) => entries.filter((entry) => entry.file).length;
+
+async function uploadFolder(name, entries) {
+  const { applyIgnoreFile } = await import(zone.dataset.ignoreScript);
   const { agreed } = await import(document.getElementById("private-dialog").dataset.script);
-  const found = await agreed(all, (one) => one.steps);
-  if (!found.length) { say("not uploaded"); return; }
-  if (!found.some((one) => one.file)) { say("there are no files in it", true); return; }
-  zone.setAttribute("aria-busy", "true");
+  const { kept, ignoreName } = await applyIgnoreFile(zone.dataset.ignoreUrl, entries);
+  const chosen = await agreed(kept, (entry) => entry.steps, { ignoreFileApplied: true });
+  const [files, ignored] = [countFiles(chosen), countFiles(entries) - countFiles(kept)];
+  if (!chosen.length) { say("not uploaded"); return; }
+  if (!files) { say(ignored ? `${ignoreName} excludes all of its files` : "there are no files in it", true); return; }
   say("uploading");
+  const note = ignored ? `; ${ignoreName} excludes ${ignored}` : "";
+  take(await upload(chosen), name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}${note}`);
+}
+
+async function travel(name, entries) {
+  zone.setAttribute("aria-busy", "true");
+  say("reading the folder");
   try {
-    const digest = await upload(found);
-    const files = found.filter((one) => one.file).length;
-    take(digest, name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}`);
+    await uploadFolder(name, entries);
   } catch (fault) {
     say(`not uploaded: ${fault.message}`, true);
   }

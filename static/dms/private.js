@@ -26,10 +26,10 @@ function fillSentence(id, text) {
 }
 
 // Returns the entries to send; none if the person cancels. `stepsOf` gives the path of an entry in the chosen folder.
-export async function agreed(entries, stepsOf) {
+export async function agreed(entries, stepsOf, { ignoreFileApplied = false } = {}) {
   const privatePaths = await Promise.all(entries.map((entry) => findPrivatePath(stepsOf(entry), entry.file)));
   const names = [...new Set(privatePaths)].filter(Boolean).sort();
-  const ignoreFile = IGNORE_FILES.find((name) => entries.some((entry) => stepsOf(entry).join("/") === name));
+  const ignoreFile = ignoreFileApplied ? "" : IGNORE_FILES.find((name) => entries.some((entry) => stepsOf(entry).join("/") === name));
   if (!names.length && !ignoreFile) return entries;
   const dialog = document.getElementById("private-dialog");
   const more = names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "";

@@ -24,16 +24,31 @@ def folder(tmp_path: Path) -> Path:
     return top
 
 
-def test_browser_says_that_it_applies_no_ignore_file(window: Visitor, folder: Path) -> None:
-    page = window.open("/deployments/new/")
-    page.get_by_text("More options").click()
-    (folder / ".dmsignore").write_text("a.txt")
+def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
+    window: Visitor, folder: Path
+) -> None:
+    require("docker")
+    (folder / ".dmsignore").write_text(".env\ndata\n!data/é/large\n")
+    (folder / ".dockerignore").write_text("a.txt\n")
+    (folder / ".env").write_text("PASSWORD=1")
+    (folder / "data" / "raw").write_text("ignored")
+    page = window.open("/")
+    page.get_by_role("link", name="Run a job").click()
+    for label in ("Choose a folder", "Command", "Results", "Any GPU"):
+        expect(page.get_by_text(label, exact=True).first).to_be_in_viewport(ratio=1)
     page.set_input_files("#folder-input", folder)
-    dialog = page.get_by_role("dialog", name="Send private files?")
-    expect(dialog.get_by_text("does not apply the folder's .dmsignore")).to_be_visible()
-    expect(dialog.get_by_role("button")).to_have_text(["Cancel", "Send them"])
-    dialog.get_by_role("button", name="Cancel").click()
-    expect(page.locator("#folder-state")).to_have_text("not uploaded")
+    expect(page.locator("#folder-state")).to_contain_text("with 4 files; .dmsignore excludes 2")
+    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
+    page.get_by_label("Command").fill("sh -c 'find . -type f | sort; mkdir out; echo trained > out/model'")
+    expect(page.locator("#summary-fit")).to_contain_text("Fits now")
+    assert window.violations() == []
+    page.get_by_role("button", name="Deploy", exact=True).click()
+    job = wait_for_deployment_page(page)
+    wait_for_status(window.site, job, "Completed")
+    files = window.site.cli("logs", job).stdout.split()
+    assert files == ["./.dmsignore", "./.dockerignore", "./a.txt", "./data/é/large"]
+    window.site.cli("cp", f"{job}:/work/out/model", str(folder))
+    assert (folder / "model").read_text() == "trained\n"
 
 
 def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, folder: Path) -> None:

@@ -29,7 +29,7 @@ class CardTile:
 
 def list_card_tiles(draft: DeploymentDraft, bids: Iterable[PricedBid]) -> list[CardTile]:
     """Return a tile for each kind of card that the bidding machines offer, the smallest first."""
-    if rules.GPU_SIZE not in rules.list_size_presets(draft.template):
+    if not rules.has_gpu_size(draft.template):
         return []
     offers = defaultdict[tuple[int, str], list[tuple[GpuKind, PricedBid]]](list)
     for bid in {bid.node.peer_id: bid for bid in bids}.values():
@@ -63,7 +63,7 @@ def _describe_lowest_price(size: rules.SizePreset, bids: Sequence[PricedBid]) ->
     """Return nothing where prices cannot be compared. A machine of this site costs its people nothing."""
     if any(not bid.node.site or not (bid.terms.rates or bid.terms.price) for bid in bids):
         return "No charge"
-    resources = Resources(size.cores * 100, size.ram * GIB, size.disk * GIB, (Gpu(),))
+    resources = Resources(round(size.cores * 100), round(size.ram * GIB), round(size.disk * GIB), (Gpu(),))
     try:
         prices = {
             Rates.parse(bid.terms.rates or bid.terms.price).compute_hourly_price(resources) for bid in bids

@@ -145,6 +145,10 @@ class DeploymentDraft:
         """Return the draft with other values in some fields."""
         return replace(self, values={**self.values, **values})
 
+    def with_size(self, size: rules.SizePreset) -> DeploymentDraft:
+        """Return the draft with the amounts of a size."""
+        return replace(self.with_field_values(rules.build_size_values(self.template, size)), size=size.key)
+
     def with_data(self, *, dataset: str, volume: str) -> DeploymentDraft:
         """Return the draft that mounts a dataset or else a volume, if its template can."""
         if dataset and not self.template.head:

@@ -31,7 +31,7 @@ from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import FIRST, list_catalogue_cards
+from deployments.spec.template.library import FIRST, JOB, list_catalogue_cards
 from deployments.spec.template.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
 from deployments.spec.translate import find_compose_service_names
 from deployments.storage.dataset.selectors import iter_dataset_mounts
@@ -48,6 +48,7 @@ SECRET_SET: Final = "/dms/node/deployment/secret/set"  # noqa: S105
 # The icons of our templates, in the order in which the page offers them.
 ICONS: Final = {
     FIRST: "box",
+    JOB: "player-play",
     "jupyterlab": "notebook",
     "vs-code": "code",
     "workspace": "terminal-2",
@@ -62,10 +63,10 @@ ICONS: Final = {
     "minio": "archive",
     "static-site": "world",
 }
-# The first template, and one app. Between them stand the compose file and the Git address.
-TILES: Final = 2
+# The image, the job and one app. The compose file and the Git address stand before them.
+TILES: Final = 3
 ROWS_OPEN: Final = 6
-# Fields about files come after those about what runs and where.
+# Fields about files come after those about what runs and where, except for the results of a job.
 OF_FILES: Final = (Kind.PATHS, Kind.MOUNTS, Kind.VOLUME, Kind.SECRET)
 
 
@@ -190,6 +191,7 @@ def build_form_context(
     tiles = _list_tiles(draft)
     usable = sorted({row.full_name for row in load_usable_secrets(identity).found.values()})
     context: dict[str, object] = {
+        "is_job": draft.mode == FORM and draft.template.name == JOB,
         "tiles": tiles[:TILES],
         "more_tiles": tiles[TILES:],
         "more_count": sum(not tile.template.catalogue for tile in tiles)
@@ -245,13 +247,22 @@ def _list_tiles(draft: DeploymentDraft) -> list[TemplateTile]:
     return [TemplateTile(template, ICONS.get(template.name, "box")) for template in ordered]
 
 
+def _choose_field_group(form_field: TemplateField, *, is_job: bool) -> str:
+    if form_field.category == MORE:
+        return "more"
+    if is_job and form_field.kind is Kind.PATHS:
+        return "first"
+    return "files" if form_field.kind in OF_FILES else "first"
+
+
 def _group_field_rows(draft: DeploymentDraft, *, sent: bool) -> dict[str, object]:
     """Return the fields in groups. An empty one is no fault until the form was `sent`."""
     template, error = draft.template, draft.fault if sent or not draft.unfilled else None
     groups: dict[str, list[FieldRow]] = {"first": [], "amounts": [], "files": [], "more": []}
     amounts, where = rules.list_resource_fields(template), rules.get_first_field_name(template, Kind.NODE)
+    is_job = rules.is_job_template(template) and not template.head
     for form_field in template.fields:
-        group = "more" if form_field.category == MORE else "files" if form_field.kind in OF_FILES else "first"
+        group = _choose_field_group(form_field, is_job=is_job)
         field_error = error if error and error.members.get("field") == form_field.name else None
         value, picker = draft.values[form_field.name], None
         if form_field.kind is Kind.MOUNTS:
@@ -262,11 +273,12 @@ def _group_field_rows(draft: DeploymentDraft, *, sent: bool) -> dict[str, object
             )
     in_view = len(groups["first"]) + len(groups["files"]) + bool(amounts) + bool(where)
     secret_field = draft.values.get(rules.get_first_field_name(template, Kind.SECRET))
-    folder_in_view = not template.head and in_view + (secret_field is not None) < ROWS_OPEN
+    folder_in_view = is_job or (not template.head and in_view + (secret_field is not None) < ROWS_OPEN)
     changed = any(row.fault or row.value.strip() != row.field.default for row in groups["more"])
     return {
         "rows": groups,
         "folder_in_view": folder_in_view,
+        "folder_first": is_job,
         "more_open": changed
         or draft.secrets
         or draft.values.get(DATASETS)

@@ -10,10 +10,10 @@ from enum import Enum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.job_defaults import add_job_variables
+from deployments.spec.ensemble.job_defaults import add_job_variables, derive_job_name
 from deployments.spec.ensemble.model import FREE
+from deployments.spec.template.library import JOB
 from deployments.spec.template.rules import RESOURCES, Kind, Template, TemplateField
-from node.pages.rules.formats import format_count
 
 CUSTOM: Final = "own"
 NO_GPUS: Final = "0"
@@ -50,9 +50,9 @@ class SizePreset:
 
     key: str
     title: str
-    cores: int
-    ram: int
-    disk: int
+    cores: float
+    ram: float
+    disk: float
     gpus: str = NO_GPUS
 
     @property
@@ -63,17 +63,22 @@ class SizePreset:
     @property
     def words(self) -> str:
         """Its cores and memory for people."""
-        return f"{format_count(self.cores, 'core')} · {self.ram} GiB"
+        return f"{self.cores} {'core' if self.cores == 1 else 'cores'} · {self.ram} GiB"
 
 
 # All sizes fit the default offer of a PC with 32 GB, and this one also that of a PC with 16 GB.
 GPU_SIZE: Final = SizePreset("gpu", "GPU", 4, 7, 50, gpus="1")
+# It has the amounts of `run`, and fits beside other work on a machine that offers one core.
+TINY_SIZE: Final = SizePreset("tiny", "Tiny", 0.5, 0.25, 0.5)
 SIZES: Final = (
+    TINY_SIZE,
     SizePreset("small", "Small", 1, 2, 5),
     SizePreset("medium", "Medium", 4, 8, 20),
     SizePreset("large", "Large", 8, 14, 100),
     GPU_SIZE,
 )
+# A job may use whatever is free on its machine, so it reserves as little as `run` does.
+JOB_SIZES: Final = (replace(TINY_SIZE, title="No GPU"), SizePreset("gpu", "Any GPU", 0.5, 4, 0.5, gpus="1"))
 
 
 def list_resource_fields(template: Template) -> list[TemplateField]:
@@ -89,22 +94,32 @@ def list_resource_fields(template: Template) -> list[TemplateField]:
 def list_size_presets(template: Template) -> list[SizePreset]:
     """Return the sizes that the template has the fields for."""
     names = {form_field.name for form_field in list_resource_fields(template)}
-    return [size for size in SIZES if names and (size.gpus == NO_GPUS or "gpus" in names)]
+    sizes = JOB_SIZES if template.name == JOB else SIZES
+    return [size for size in sizes if names and (size.gpus == NO_GPUS or "gpus" in names)]
+
+
+def has_gpu_size(template: Template) -> bool:
+    """Say whether one of the template's sizes has a GPU."""
+    return get_gpu_size(template) in list_size_presets(template)
+
+
+def get_gpu_size(template: Template) -> SizePreset:
+    """Return the size with one GPU of any kind."""
+    return JOB_SIZES[-1] if template.name == JOB else GPU_SIZE
 
 
 def make_card_size(template: Template, card: str) -> SizePreset:
     """Return the GPU size with one card of a kind, and with at least the template's own memory."""
-    own_ram = template.defaults.get("ram", "")
-    ram = max(GPU_SIZE.ram, int(own_ram) if own_ram.isdecimal() else 0)
-    return replace(GPU_SIZE, key=CARD_PREFIX + card, title=card, ram=ram, gpus=card)
+    size, own_ram = get_gpu_size(template), template.defaults.get("ram", "")
+    ram = max(size.ram, int(own_ram) if own_ram.isdecimal() else 0)
+    return replace(size, key=CARD_PREFIX + card, title=card, ram=ram, gpus=card)
 
 
 def find_size(template: Template, key: str) -> SizePreset | None:
     """Return the size that somebody has chosen; None for a custom one."""
-    sizes = list_size_presets(template)
-    if key.startswith(CARD_PREFIX) and GPU_SIZE in sizes:
+    if key.startswith(CARD_PREFIX) and has_gpu_size(template):
         return make_card_size(template, key.removeprefix(CARD_PREFIX))
-    return next((size for size in sizes if size.key == key), None)
+    return next((size for size in list_size_presets(template) if size.key == key), None)
 
 
 def build_size_values(template: Template, size: SizePreset) -> dict[str, str]:
@@ -151,11 +166,18 @@ def derive_name_and_type(values: Mapping[str, str]) -> dict[str, str]:
     return {**values, **{key: value for key, value in derived.items() if not values.get(key, "x").strip()}}
 
 
+def is_job_template(template: Template) -> bool:
+    """Say whether the template makes a task, whatever its values are."""
+    return _TASK_LINE.search(template.text) is not None
+
+
 def add_job_defaults(template: Template, values: Mapping[str, str]) -> dict[str, str]:
     """Return the values with the defaults that `run` gives a job, too, if the template makes a task."""
     job_values = dict(values)
-    if values.get("type", "").strip() != "task" and not _TASK_LINE.search(template.text):
+    if values.get("type", "").strip() != "task" and not is_job_template(template):
         return job_values
+    if template.name == JOB and not values.get("name", "").strip():
+        job_values["name"] = derive_job_name(values.get("command", ""))
     if DISK_LIMIT in template.defaults and not values.get(DISK_LIMIT, "").strip():
         job_values[DISK_LIMIT] = FREE
     if name := get_first_field_name(template, Kind.VARIABLES):

@@ -242,13 +242,21 @@ class DraftPlanner:
     def list_size_offers(self, draft: DeploymentDraft) -> list[SizeOffer]:
         """Return the sizes of the draft's template, each with whether it fits on some machine."""
         plans = {
-            size: self._plan_unpinned(draft.with_field_values(rules.build_size_values(draft.template, size)))
+            size: self._plan_unpinned(draft.with_size(size))
             for size in rules.list_size_presets(draft.template)
         }
         return [
             build_size_offer(size, draft_plan, complete=not self.bids.unasked)
             for size, draft_plan in plans.items()
         ]
+
+    def fits_now(self, draft: DeploymentDraft) -> bool:
+        """Say whether the draft could start now, with examples in the fields that are still empty."""
+        examples = {name: value for name, value in draft.template.samples.items() if not draft.values[name]}
+        try:
+            return self._plan(draft.with_field_values(examples).source()).placeable
+        except Refusal:
+            return False
 
     def list_cards(self, draft: DeploymentDraft) -> list[CardTile]:
         """Return the kinds of GPUs on the machines that have bid for any plan so far."""

@@ -45,6 +45,7 @@ from deployments.pages.form.page import (
     build_summary_context,
 )
 from deployments.pages.form.predecessors import format_results_choice, format_waits
+from deployments.pages.form.preselection import preselect_size
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
@@ -208,7 +209,7 @@ def _render_initial_form(request: HttpRequest) -> HttpResponse:
     return (
         _handle_form_action(request, draft, TEXT)
         if query.get("mode") == TEXT
-        else _render_form(request, draft, options)
+        else _render_form(request, preselect_size(request, draft), options)
     )
 
 

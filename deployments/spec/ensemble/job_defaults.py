@@ -9,6 +9,12 @@ from typing import Final
 SINGLE_JOB_NAME: Final = "main"
 # Without it, `print` shows nothing until 8 KiB have come together, and a stop loses that text.
 UNBUFFERED: Final = "PYTHONUNBUFFERED"
+LONGEST_NAME: Final = 60
+
+
+def derive_job_name(command: str) -> str:
+    """Return the name of a job that was given none. A script may have several lines, but a name may not."""
+    return " ".join(command.split())[:LONGEST_NAME]
 
 
 def add_job_variables(environment: Sequence[str]) -> list[str]:

@@ -24,6 +24,8 @@ FORM_SUFFIX: Final = ".form.json"
 # The file that marks the folder of a repository.
 SOURCE_FILE: Final = ".source.json"
 FIRST: Final = "container"
+# The template that does what `run` does.
+JOB: Final = "job"
 
 
 def load_templates(site_folder: Path) -> dict[str, Template]:

@@ -96,7 +96,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. Its content counts as memory."
 )
 @click.option("--workdir", "-w", default="", metavar="DIR", help="Working directory inside the container.")
-@click.option("--user", "-u", default="", help="User inside the container; default: that of the image.")
+@click.option("--user", "-u", default="", help="User inside the container; default: the image's user.")
 @click.option(
     "--interactive",
     "-i",

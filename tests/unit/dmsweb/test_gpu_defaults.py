@@ -105,6 +105,12 @@ def test_form_has_a_tile_for_each_kind_of_card(pc):
     assert list_cards(deployment) == [1]
 
 
+def test_job_form_preselects_a_gpu_if_a_machine_offers_one(pc):
+    pc.onboard()
+    draft = pc.people.client("alice").get("/deployments/new/?template=job").context["asked"]
+    assert (draft.size, draft.values["gpus"]) == ("gpu", "1")
+
+
 def test_tile_has_the_lowest_price_of_the_lent_cards_that_are_free(people):
     def make_bid(price, free):
         terms = BidTerms(

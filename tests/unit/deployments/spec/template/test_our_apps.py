@@ -15,7 +15,7 @@ from tests.support.apps.uses import USES
 
 OURS = load_templates(Path("/nowhere"))
 SERVICES = {use.template: use.images for use in USES}
-IMAGES = SERVICES | {"pytorch": {"image": PYTORCH}, "torchrun": {"image": PYTORCH}}
+IMAGES = SERVICES | {name: {"image": PYTORCH} for name in ("job", "pytorch", "torchrun")}
 
 
 @pytest.mark.parametrize("name", sorted(OURS.keys() - {FIRST}))
