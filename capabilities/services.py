@@ -130,7 +130,7 @@ def delegate_capabilities(
                 "not_authorized",
                 f"you cannot delegate a capability that you may not use yourself: {decision.why}",
                 status=403,
-                hint=f"leave {path} out, or ask a root of this node to grant it",
+                hint=f"leave {path} out, or ask an administrator to grant it",
                 capability=path,
             )
     wanted_ns = time.time_ns() + int(lifetime.total_seconds() * NS)

@@ -164,7 +164,7 @@ BUILT_IN_ROLES: dict[str, BuiltInRole] = {
         (*PERSONAL_CAPABILITIES, *_MACHINE, SEES_ALL),
         "Operators manage the machines, and everything that runs on them.",
     ),
-    ADMIN: BuiltInRole("A root of this node: may do everything.", ("/",), "Admins may do everything."),
+    ADMIN: BuiltInRole("May do everything on this site.", ("/",), "Admins may do everything."),
 }
 
 

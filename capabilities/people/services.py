@@ -140,7 +140,7 @@ def require_membership_level(identity: Identity, organisation: Organisation, *le
             status=403,
             hint=(
                 "ask one of: "
-                f"{', '.join(_list_member_names(organisation, accepted_levels)) or 'an administrator of this node'}"
+                f"{', '.join(_list_member_names(organisation, accepted_levels)) or 'an administrator of this site'}"
             ),
         )
 

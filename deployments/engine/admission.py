@@ -215,7 +215,7 @@ def _require_reportable(deployment: Deployment, held: Sequence[WantedInstance]) 
         detail = f"round {held[0].round} has placed its instances here already"
         raise Refusal("no_bid", detail, status=409, hint="ask for bids again")
     if jobs.list_reportable_instances(deployment).count() + len(held) > INSTANCES_MAX:
-        raise Refusal("too_many_instances", f"a job has at most {INSTANCES_MAX} instances", status=409)
+        raise Refusal("too_many_instances", f"a part has at most {INSTANCES_MAX} instances", status=409)
 
 
 def _create_job(

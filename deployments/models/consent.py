@@ -123,4 +123,4 @@ class LendingPause(Recorded):
         if self.gpu or self.evicts:
             return self.explain_eviction(machine, now).describe()
         end = f" until {format_local_time(self.until, now)}" if self.until else ""
-        return f"the owner of this node has paused lending{end}"
+        return f"the owner of this machine has paused lending{end}"

@@ -169,7 +169,7 @@ class Job(models.Model):
     )
     epoch = models.PositiveIntegerField(
         "bidding round",
-        help_text="The orchestrator's bidding round in which the job began. Messages about older rounds are ignored.",
+        help_text="The orchestrator's bidding round in which the part began. Messages about older rounds are ignored.",
     )
     generation = models.BigIntegerField(
         default=0,
@@ -182,13 +182,13 @@ class Job(models.Model):
         "reserved until",
         null=True,
         blank=True,
-        help_text="When the reserved resources are released, unless the orchestrator has started the job.",
+        help_text="When the reserved resources are released, unless the orchestrator has started the part.",
     )
     lease_s = models.FloatField(
         "lease",
         default=0.0,
         help_text=(
-            "After how many seconds without contact to the orchestrator the job's leased instances are "
+            "After how many seconds without contact to the orchestrator the part's leased instances are "
             "stopped. 0: never."
         ),
     )
@@ -197,7 +197,7 @@ class Job(models.Model):
         null=True,
         blank=True,
         help_text=(
-            "After how many seconds without contact to the orchestrator the job is paused. Empty for "
+            "After how many seconds without contact to the orchestrator the part is paused. Empty for "
             "releases before 0.5."
         ),
     )
@@ -205,10 +205,10 @@ class Job(models.Model):
         "budgeted time",
         null=True,
         blank=True,
-        help_text="For how many seconds the owner's budget pays for the job without contact to the orchestrator.",
+        help_text="For how many seconds the owner's budget pays for the part without contact to the orchestrator.",
     )
     lapsed = models.BooleanField(
-        "lease expired", default=False, help_text="Whether the job was ended because the lease expired."
+        "lease expired", default=False, help_text="Whether the part was ended because the lease expired."
     )
     sequence = models.BigIntegerField(
         "last report number", default=0, help_text="The number of the newest report to the orchestrator."
@@ -217,13 +217,13 @@ class Job(models.Model):
         "reported state digest",
         max_length=64,
         blank=True,
-        help_text="The hash of the job's state as the orchestrator last received that state.",
+        help_text="The hash of the part's state as the orchestrator last received that state.",
     )
     over = models.BooleanField(
-        "end reported", default=False, help_text="Whether the orchestrator knows that the job has ended."
+        "end reported", default=False, help_text="Whether the orchestrator knows that the part has ended."
     )
     confirmed_at = models.DateTimeField(
-        default=timezone.now, help_text="When the orchestrator last confirmed that the job is still wanted."
+        default=timezone.now, help_text="When the orchestrator last confirmed that the part is still wanted."
     )
     tries = models.PositiveIntegerField(
         "failed reports", default=0, help_text="How many reports in a row the orchestrator has not answered."
@@ -235,7 +235,7 @@ class Job(models.Model):
         "network plan error",
         max_length=500,
         blank=True,
-        help_text="Why this site refused the plan of the job's private network.",
+        help_text="Why this site refused the plan of the part's private network.",
     )
     next_at = models.DateTimeField(
         "next report at",
@@ -246,9 +246,10 @@ class Job(models.Model):
 
     class Meta:
         indexes = [models.Index(fields=["next_at"], condition=models.Q(over=False), name="job_open")]
+        verbose_name = "hosted part"
 
     def __str__(self) -> str:
-        return f"job {self.deployment_id[:8]} of {self.site[-12:]}"
+        return f"part {self.deployment_id[:8]} of {self.site[-12:]}"
 
     @property
     def whole(self) -> bool:

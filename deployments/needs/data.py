@@ -107,7 +107,7 @@ def find_container_needs() -> Iterator[Need]:
 def _check_container(instance: Allocation) -> str:
     if instance.pk in _list_kept_instances():
         return ""
-    return f"the kept container of {instance.name} is deleted with its files"
+    return f"what {instance.name} wrote outside volumes is deleted"
 
 
 @read_once

@@ -28,5 +28,7 @@ def preview_site_end(*, purge: bool) -> list[str]:
     fate = "it is deleted" if purge else "nothing starts it until the site is installed again"
     fates = {work.by: fate for work in list_pending_work()}
     if purge:
-        fates |= {need.work: "it is deleted with its kept containers" for need in find_container_needs()}
+        fates |= {
+            need.work: "it is deleted with what it wrote outside volumes" for need in find_container_needs()
+        }
     return [f"{describe_work(work)}: {text}" for work, text in fates.items()]

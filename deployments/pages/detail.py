@@ -271,6 +271,11 @@ class DeploymentPage:
         """The graph of its ensemble."""
         return build_ensemble_diagram(self.deployment, self.allocations, self.parts, self.bids, self._names)
 
+    @property
+    def has_groups(self) -> bool:
+        """Whether its ensemble has several nodes. The name of a single one tells the reader nothing."""
+        return self.graph is not None and len(self.graph.vertices) > 1
+
     @cached_property
     def manifest(self) -> Manifest:
         """Its manifest; empty until everything is placed."""
@@ -385,7 +390,7 @@ class DeploymentPage:
         return (
             "This deletes its logs, results, versions and activity for good. "
             "A short record stays: who ran what, where and when."
-            f"{' The files in its kept containers go, too.' if self.keeps_files else ''}"
+            f"{' What it wrote outside volumes is deleted, too.' if self.keeps_files else ''}"
         ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
 
     @property

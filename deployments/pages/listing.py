@@ -39,7 +39,7 @@ COLUMNS_READ = (
 )
 FILTER_PARAMETERS = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
-ORIGINS = {"here": "From this site", "jobs": "Jobs of other sites"}
+ORIGINS = {"here": "From this site", "jobs": "From other sites"}
 # The columns of the table, each with the order that it sorts by, if any.
 COLUMNS = (
     ("name", "Name"),

@@ -88,13 +88,14 @@ def _store_secret(request: HttpRequest) -> HttpResponse:
         return _render_page(request, refusal)
     messages.success(request, f"{response['Name']} is {'stored' if response['New'] else 'changed'}.")
     deployments = [user["Name"] for user in response["UsedBy"] if user["Kind"] == "deployment"]
-    if response["Restarted"]:
-        messages.info(request, f"Restarting with the new value: {', '.join(response['Restarted'])}.")
+    if restarted := [entry["Name"] for entry in response["Restarts"] if not entry["Problem"]]:
+        messages.info(request, f"Restarting with the new value: {', '.join(restarted)}.")
     elif deployments and not response["New"]:
         names = ", ".join(deployments)
         messages.info(request, f"Deployments that use it get the new value when they restart: {names}.")
-    for text in response["NotRestarted"]:
-        messages.warning(request, f"Not restarted: {text}.")
+    for entry in response["Restarts"]:
+        if entry["Problem"]:
+            messages.warning(request, f"Not restarted: {entry['Name']}: {entry['Problem']}.")
     return redirect("secrets")
 
 

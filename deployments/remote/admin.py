@@ -54,7 +54,7 @@ class PartAdmin(ReadOnlyAdmin):
 
 @admin.register(Job)
 class JobAdmin(ReadOnlyAdmin):
-    """Jobs: the parts of other sites' deployments that this site runs."""
+    """The parts of other sites' deployments that this site runs."""
 
     list_display = ["deployment", "site", "epoch", "confirmed_at", "over", "tries", "trouble"]
     list_filter = ["over"]

@@ -92,7 +92,7 @@ class PartViewSet(viewsets.ReadOnlyModelViewSet[Part]):
 
 
 class JobViewSet(viewsets.ReadOnlyModelViewSet[Job]):
-    """Jobs: the parts of other sites' deployments that this site runs."""
+    """The parts of other sites' deployments that this site runs."""
 
     capability: ClassVar = "/dms/node/deployment/info"
     serializer_class = JobSerializer

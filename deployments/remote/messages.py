@@ -94,7 +94,7 @@ class BidRequestMessage(Message):
         default_factory=list,
         alias="Predecessors",
         max_length=PREDECESSORS_MAX,
-        description="Ids of the ensembles that this one replaces. What their jobs hold counts as free for it.",
+        description="Ids of the ensembles that this one replaces. What their parts hold counts as free for it.",
     )
     person: str = Field(
         "",
@@ -167,7 +167,7 @@ class WantedInstance(Message):
     desired_attempt: int = Field(
         0, alias="DesiredAttempt", ge=0, lt=2**31, description="It starts again until then."
     )
-    leased: bool = Field(True, alias="Leased", description="It ends when the job's lease is over.")
+    leased: bool = Field(True, alias="Leased", description="It ends when the part's lease is over.")
     spare: bool = Field(False, alias="Spare", description="It is a standby, and may wait for any time.")
     current: bool = Field(
         True, alias="Current", description="False: it runs beside the one that it replaces."
@@ -231,7 +231,7 @@ class PartRequest(PartHeader):
     asleep: bool | None = Field(
         None,
         alias="Asleep",
-        description="The next use starts the stopped instances, so no pruning takes the job.",
+        description="The next use starts the stopped instances, so no pruning takes the part.",
     )
 
     @field_validator("instances")
@@ -290,7 +290,7 @@ class AllocateRequest(OfEpoch):
         alias="LeaseSeconds",
         ge=0,
         le=LEASE_MAX_S,
-        description="The job ends after this time without its orchestrator; 0: only after hours.",
+        description="The part ends after this time without its orchestrator; 0: only after hours.",
     )
 
 
@@ -332,13 +332,15 @@ class JobState(Message):
     sequence: int = Field(alias="Sequence", ge=0, lt=2**63, description="Grows with every report.")
     status: str = Field(alias="Status", max_length=20)
     reason: str = Field("", alias="Reason")
-    lease_over: bool = Field(False, alias="LeaseOver", description="The job ended because its lease ran out.")
+    lease_over: bool = Field(
+        False, alias="LeaseOver", description="The part ended because its lease ran out."
+    )
     generation: int | None = Field(
         None,
         alias="Generation",
         ge=0,
         lt=2**62,
-        description="The generation of the wanted part; none if the job was committed whole.",
+        description="The generation of the wanted part; none if the part was committed whole.",
     )
     allocations: list[Shaped[InstanceDocument]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX

@@ -86,7 +86,7 @@ def check_commit_right(site: str) -> AccessCheckResult:
 
 def _load_right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:
     if is_root(owner):
-        return True, "a root of this node", None
+        return True, "administrator rights", None
     decision = (
         check_commit_right(owner.did)
         if foreign

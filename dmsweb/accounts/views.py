@@ -59,6 +59,24 @@ ACTIONS: dict[str, Callable[[QueryDict], dict[str, Any]]] = {
         "Role": form.get("place", ""),
     },
 }
+# The page shows these sentences after a successful action.
+CONFIRMATIONS = {
+    "/dms/user/add": "The account {name} is created.",
+    "/dms/user/role": "The role of {name} is changed.",
+    "/dms/user/disable": "The account {name} is disabled.",
+    "/dms/user/enable": "The account {name} is enabled.",
+    "/dms/role/set": "The role {name} is saved.",
+    "/dms/user/invitation/revoke": "The invitation is revoked.",
+    "/dms/role/remove": "The role {name} is removed.",
+    "/dms/organisation/new": "The organisation {name} is created.",
+    "/dms/organisation/remove": "The organisation {name} is removed.",
+    "/dms/organisation/open": "Who may ask to join {name} is changed.",
+    "/dms/organisation/join": "Your request to join {name} is updated.",
+    "/dms/organisation/member": "The members of {name} are changed.",
+    "/dms/team/new": "The team {name} is created.",
+    "/dms/team/remove": "The team {name} is removed.",
+    "/dms/team/member": "The members of {name} are changed.",
+}
 
 
 @require_safe
@@ -144,7 +162,5 @@ def people_do(request: HttpRequest) -> HttpResponse:
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
         response = invoke_as_user(request, path, ACTIONS[path](request.POST))
-        flash_success(
-            request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", response
-        )
+        flash_success(request, CONFIRMATIONS[path].format(name=request.POST.get("name", "")[:150]), response)
     return redirect("teams" if path.startswith(("/dms/team/", "/dms/organisation/")) else "people")

@@ -38,6 +38,7 @@ from node.peers.selectors.dids import resolve_did
 ROWS = 25
 PEOPLE_SHOWN = 200
 DAY_S = 86_400
+INVITATION_NAME = "an invitation"
 LIST, CHECK, INSPECT = "/dms/cap/list", "/dms/cap/check", "/dms/cap/inspect"
 GRANT, DELEGATE, RENEW = "/dms/cap/grant", "/dms/cap/delegate", "/dms/cap/renew"
 # The depth of a token counts the tokens that may rest on it. Using the token takes one of them.
@@ -146,8 +147,13 @@ def _render_page(request: HttpRequest, **extra_context: Any) -> HttpResponse:
     if lists["context_name"]:
         dids.add(lists["context_did"])
     people = Identity.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
-    invitations = Invitation.objects.filter(did__in=dids).values_list("did", Value("an invitation"))
-    context["names"] = dict(people.order_by().union(invitations.order_by()))
+    invitations = Invitation.objects.filter(did__in=dids).values_list("did", Value(INVITATION_NAME))
+    context["names"] = names = dict(people.order_by().union(invitations.order_by()))
+    # An invitation's token outlives its link, but admits nobody then. People want to know the end of the link.
+    invited = Invitation.objects.filter(
+        did__in=[did for did, name in names.items() if name == INVITATION_NAME]
+    )
+    context["invitation_ends"] = dict(invited.values_list("did", "expires_at"))
     return render(request, "capabilities/page.html", context)
 
 

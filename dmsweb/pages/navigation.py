@@ -67,7 +67,7 @@ SECTIONS: Final = {
             "server-2",
             key="n",
             below=(
-                NavigationPage("Jobs", "jobs", needs=DEPLOYMENTS),
+                NavigationPage("Workloads", "jobs", needs=DEPLOYMENTS),
                 NavigationPage("Other sites", "peers", needs=SEES_PEERS, key="s"),
                 NavigationPage("Topology", "topology", needs=SEES_PEERS),
             ),

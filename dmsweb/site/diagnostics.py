@@ -69,10 +69,8 @@ def check_site_address(values: EffectiveSettings) -> SettingsFinding:
     """Ask at the site's address who answers there."""
     address = values.text("address")
     if not address:
-        remedy = (
-            "Invitations name the address at which the site listens, and that may work only on this machine."
-        )
-        return SettingsFinding("warning", "The site has no address.", remedy)
+        remedy = "Give it one before you invite people at other computers."
+        return SettingsFinding("success", "The site needs no address for use on this machine.", remedy)
     try:
         with httpx.Client(
             base_url=address,

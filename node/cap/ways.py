@@ -25,7 +25,7 @@ from node.peers.rules.invitations import POOL
 ENSEMBLE = "/dms/ensemble"
 WORK_CONTINUES = "Work that runs goes on."
 AGREEMENT_ENDS = (
-    "This ends the agreement: the site stays out whatever tokens it brings, and its jobs here are stopped."
+    "This ends the agreement: the site stays out whatever tokens it brings, and its work here is stopped."
 )
 NAMED_MAX = 5
 
@@ -106,7 +106,7 @@ def _describe_access(context: CapabilityContext, who: str, name: str, opening: A
     token, paths = opening.token, list(opening.paths)
     if token is None:
         through, command, effect = (
-            f"{name} is a root of this node.",
+            f"{name} is a root of this site.",
             _format_unroot_command(who),
             WORK_CONTINUES,
         )

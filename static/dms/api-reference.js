@@ -2,6 +2,14 @@
 // browser for seconds. With this plug-in it gets only that operation, and the schemas to which it refers.
 "use strict";
 
+// The viewer's dark styles depend on a class, which follows the site's theme.
+function applyViewerTheme() {
+  const root = document.documentElement;
+  root.classList.toggle("dark-mode", root.dataset.bsTheme === "dark");
+}
+applyViewerTheme();
+document.addEventListener("dms:theme", applyViewerTheme);
+
 function resolveOnlyParts(system) {
   const resolveSubtree = system.fn.resolveSubtree;
 

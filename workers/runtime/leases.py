@@ -42,7 +42,7 @@ from workers.runtime.fencing import FENCE
 POLL_S: Final = 1.0
 # A report is late when this part of the lease has passed without an answer.
 LATE: Final = 0.4
-KILLED: Final = "killed, because the lease of its job was over"
+KILLED: Final = "killed, because its lease was over"
 
 
 class JobLeaseKeeper:

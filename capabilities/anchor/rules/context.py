@@ -271,7 +271,7 @@ class CapabilityContext(TokenIssuer):
         accepted = []
         for token in tokens:
             if not (has_issuer_in_chain(token, origin_did) or self.trusts(token)):
-                problems.append(f"this node trusts no issuer in the chain from {token.issuer}")
+                problems.append(f"this site trusts no issuer in the chain from {token.issuer}")
             elif (error := self.find_token_error(token, now_ns)) is not None:
                 problems.append(error.detail)
             else:
@@ -289,7 +289,7 @@ class CapabilityContext(TokenIssuer):
                 problems.append(f"the {token.action} token for {token.subject} does not cover it")
             elif not self.trusts(token):
                 problems.append(
-                    f"this node trusts no issuer in the chain from {token.issuer} for this capability"
+                    f"this site trusts no issuer in the chain from {token.issuer} for this capability"
                 )
             else:
                 return token, problems
@@ -378,7 +378,7 @@ def decide_access(
             problems.append(error.detail)
         elif not context.trusts(token):
             problems.append(
-                f"this node trusts no issuer in the chain from {token.issuer} for this capability"
+                f"this site trusts no issuer in the chain from {token.issuer} for this capability"
             )
         else:
             return _build_allowed_decision(token)
@@ -403,7 +403,7 @@ def _evict_oldest(store: dict[str, Any], max_size: int) -> None:
 
 
 def _format_hint(capabilities: tuple[str, ...]) -> str:
-    return f"Get a token for {' or '.join(capabilities)} from this node or from somebody whom it trusts."
+    return f"Get a token for {' or '.join(capabilities)} from this site or from somebody whom it trusts."
 
 
 def _describe_denial(subject: str, capabilities: tuple[str, ...], problems: list[str]) -> str:

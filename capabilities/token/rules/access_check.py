@@ -68,7 +68,7 @@ def check_local_access(
     ]
     grant = f"here: {DMS} people cap grant {option}{subject} {capability}"
     delegators = dict.fromkeys(anchor.subject for anchor in accepted)
-    missing = f"a token for {capability} that names {subject}, from this node or one of its roots"
+    missing = f"a token for {capability} that names {subject}, from this site or one of its roots"
     if delegators:
         missing += f", or a delegation by {' or '.join(delegators)}, whose tokens for it are accepted here"
     return AccessCheckResult(
@@ -107,7 +107,7 @@ def _iter_accepting_tokens(
             yield delegation, f"a delegation by {delegation.issuer}, which {subject} sends along"
         else:
             problems.append(
-                f"this node trusts no issuer in the chain from {delegation.issuer} for this capability"
+                f"this site trusts no issuer in the chain from {delegation.issuer} for this capability"
             )
 
 
@@ -192,7 +192,7 @@ def check_remote_access(
         delegators = " or ".join(dict.fromkeys(delegation.issuer for delegation in usable))
         reason = f"a delegation by {delegators} goes with the message, and only {target} knows whether it accepts that"
     else:
-        reason = f"this node knows no token that gives {subject} the capability {capability} at {target}"
+        reason = f"this site knows no token that gives {subject} the capability {capability} at {target}"
         if problems:
             reason += ": " + "; ".join(dict.fromkeys(problems))
     grant = (

@@ -65,6 +65,9 @@ class DeleteResponse(Message):
     kept_containers: list[str] | None = Field(
         None, alias="KeptContainers", description="The allocations whose kept containers go with it."
     )
+    remaining_volumes: list[str] | None = Field(
+        None, alias="RemainingVolumes", description="Without WithVolumes: its named volumes, which stay."
+    )
     error: str = Field("", alias="Error")
 
 
@@ -121,6 +124,7 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     volumes = (
         [] if request.with_volumes else list_cascading_volumes(Deployment.objects.filter(pk=deployment.pk))
     )
+    remaining = [] if request.with_volumes else _list_named_volumes(deployment, call)
     kept = KeptContainer.objects.filter(deployment_id=deployment.pk).values("allocation_id")
     containers = sorted(deployment.instances.filter(pk__in=kept).values_list("name", flat=True))
     if not request.dry_run:
@@ -145,7 +149,13 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         its_volumes=volume_entries if request.with_volumes else None,
         one_offs=one_offs or None,
         kept_containers=containers or None,
+        remaining_volumes=remaining or None,
     )
+
+
+def _list_named_volumes(deployment: Deployment, call: Call) -> list[str]:
+    leftovers = list_leftover_volumes(deployment, [deployment.pk], call.invoker)
+    return sorted({leftover.volume.name for leftover in leftovers if not leftover.volume.deployment_name})
 
 
 @recovers("/dms/node/deployment/delete")

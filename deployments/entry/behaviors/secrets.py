@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Iterator
+from typing import NamedTuple
 
 from django.db.models import QuerySet
 
@@ -34,6 +36,7 @@ from deployments.storage.secret.messages import (
     SecretItem,
     SecretListRequest,
     SecretListResponse,
+    SecretRestart,
     SecretSetRequest,
     SecretSetResponse,
     SecretUser,
@@ -66,13 +69,14 @@ def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
     owner, team = _resolve_secret_owner(call, request.team)
     row, new = store_secret(request.name, request.value(), owner=owner, team=team, by=call.invoker)
     consumers = list_secret_consumers([row])[row.pk]
-    restarted, not_restarted = _restart_consumers(call, row, consumers) if request.restart else ([], [])
+    outcomes = list(_restart_consumers(call, row, consumers)) if request.restart else []
     return SecretSetResponse(
         name=row.full_name,
         new=new,
         used_by=_list_visible_consumers(call.invoker, consumers),
-        restarted=restarted,
-        not_restarted=not_restarted,
+        restarted=[outcome.allocation for outcome in outcomes if not outcome.problem],
+        not_restarted=[f"{outcome.allocation}: {outcome.problem}" for outcome in outcomes if outcome.problem],
+        restarts=[SecretRestart(name=outcome.service, problem=outcome.problem) for outcome in outcomes],
     )
 
 
@@ -80,11 +84,18 @@ def _resolve_secret_owner(call: Call, team: str) -> tuple[Identity | None, Team 
     return (None, require_permitted_team(call.invoker, team, call.path)) if team else (call.invoker, None)
 
 
+class _RestartOutcome(NamedTuple):
+    """The names of an instance, with and without its ensemble node, and why it does not restart."""
+
+    allocation: str
+    service: str
+    problem: str
+
+
 def _restart_consumers(
     call: Call, secret: Secret, consumers: list[SecretConsumer]
-) -> tuple[list[str], list[str]]:
+) -> Iterator[_RestartOutcome]:
     """Restart the allocations that run with a secret, as far as the caller may do so."""
-    done, left = list[str](), list[str]()
     for deployment in (consumer for consumer in consumers if isinstance(consumer, Deployment)):
         usable = load_usable_secrets(deployment.owner, NameOwners.parse(deployment.name_owners)).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
@@ -92,18 +103,24 @@ def _restart_consumers(
             names = list_allocation_secrets(row.parsed_spec)
             if secret.pk not in {usable[name].pk for name in names if name in usable}:
                 continue
-            label = f"{deployment.name}: {row}"
-            seen = visible_to(call.invoker).filter(pk=deployment.pk).exists()
-            if not seen or (reason := describe_access_denial(call.invoker, deployment, RESTART)):
-                left.append(f"{label}: {reason}" if seen else f"a deployment of {deployment.owner}: ask them")
-                continue
-            try:
-                refresh_instance_secrets(row)
-                request_allocation_restart(row, actor=call.invoker.did, name=call.invoker.name)
-                done.append(label)
-            except Refusal as refusal:
-                left.append(f"{label}: {refusal.detail}")
-    return done, left
+            if visible_to(call.invoker).filter(pk=deployment.pk).exists():
+                problem = _try_restart(call, row)
+                yield _RestartOutcome(f"{deployment.name}: {row}", f"{deployment.name}: {row.name}", problem)
+            else:
+                anonymous = f"a deployment of {deployment.owner}"
+                yield _RestartOutcome(anonymous, anonymous, "ask them")
+
+
+def _try_restart(call: Call, allocation: Allocation) -> str:
+    """Restart an allocation with the current secrets. Return why that is refused, or an empty string."""
+    if denial := describe_access_denial(call.invoker, allocation.deployment, RESTART):
+        return denial
+    try:
+        refresh_instance_secrets(allocation)
+        request_allocation_restart(allocation, actor=call.invoker.did, name=call.invoker.name)
+    except Refusal as refusal:
+        return refusal.detail
+    return ""
 
 
 def _list_visible_consumers(identity: Identity, consumers: list[SecretConsumer]) -> list[SecretUser]:

@@ -71,7 +71,7 @@ def remove_hook(deployment: Deployment, *, by: Identity) -> None:
 def _require_may_create_hook(deployment: Deployment, by: Identity) -> None:
     """Refuse a hook that could do more than the caller."""
     if not may_have_hook(deployment):
-        text = f"{deployment.name} is a job of another site, or one run of a schedule or an array"
+        text = f"{deployment.name} belongs to another site, or is one run of a schedule or an array"
         raise Refusal("no_hook_possible", text, status=409, hint="only a deployment of its own has a hook")
     if refusal := find_capability_refusal(by, UPDATE):
         raise refusal

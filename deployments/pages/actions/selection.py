@@ -75,7 +75,7 @@ def _list_deletion_warnings(identity: Identity, keys: Set[str]) -> list[str]:
         "name", flat=True
     )
     return [
-        *(f"the kept containers of {name} are deleted with their files" for name in keeping),
+        *(f"what {name} wrote outside volumes is deleted" for name in keeping),
         *(
             f"the unnamed volume {name} is deleted with its files"
             for name in list_cascading_volumes(deployments)

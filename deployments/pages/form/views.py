@@ -73,7 +73,7 @@ PLAN_LABELS = {
     "images": "held by images",
     "kept_containers": "held by kept containers",
     "guest_results": "held by guests' results",
-    "used_by_others": "used by others on the machine",
+    "used_by_others": "used by other programs on the machine",
 }
 
 

@@ -139,7 +139,7 @@ def _format_edge_limits(edge: EdgeSpec) -> str:
 def _explain_win(offer: CostedOffer, placement: Placement, rivals: int) -> Reason:
     if rivals == 1:
         return Reason("won", "the only bid for this group", available=f"{offer.cost:.3f}")
-    text = "the placement with the least cost" if placement.optimal else "the least cost that was found"
+    text = "the placement with the lowest score" if placement.optimal else "the lowest score that was found"
     return Reason("won", f"{text} among {rivals} bids for this group", available=f"{offer.cost:.3f}")
 
 

@@ -40,7 +40,7 @@ def list_reportable_instances(deployment: Deployment) -> QuerySet[Allocation]:
 
 def build_job_ending_refusal(epoch: int) -> Refusal:
     """Return the refusal of more work for a job that has yet to end."""
-    detail = f"the job of round {epoch} is being stopped"
+    detail = f"the part of round {epoch} is being stopped"
     return Refusal("previous_epoch_ending", detail, status=409, hint="ask again in a moment")
 
 
@@ -56,7 +56,7 @@ def build_stale_epoch_refusal(requested: int, epoch: int) -> Refusal:
 
 def build_job_not_found_refusal(ensemble_id: str) -> Refusal:
     """Return the refusal of a message for a job that this site does not have."""
-    detail = f"no job of ensemble {ensemble_id[:64]} here"
+    detail = f"no part of ensemble {ensemble_id[:64]} here"
     return Refusal("not_found", detail, status=404, hint="commit it first: /dms/deployment/part")
 
 

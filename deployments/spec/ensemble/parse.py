@@ -80,7 +80,7 @@ class EnsembleParseResult:
         if self.ensemble is None:
             hint = f"{DMS} deployments validate FILE shows every error with its line"
             raise build_problems_refusal(
-                "invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True
+                "invalid_ensemble", "the deployment is invalid", self.errors, hint, lines=True
             )
         return self.ensemble
 

@@ -45,6 +45,13 @@ class SecretUser(Message):
         return self.name if self.kind == "deployment" else f"the {self.kind} {self.name}"
 
 
+class SecretRestart(Message):
+    """A service that runs with the secret, and whether it restarts."""
+
+    name: str = Field(alias="Name", description="The deployment and the service, such as `shop: web`.")
+    problem: str = Field("", alias="Problem", description="Why it does not restart. Empty if it does.")
+
+
 class SecretSetResponse(Message):
     """The stored secret, its users, and the allocations that restart to get the new value."""
 
@@ -56,6 +63,9 @@ class SecretSetResponse(Message):
         alias="Restarted", description="Allocations that have been asked to restart."
     )
     not_restarted: list[str] = Field(alias="NotRestarted", description="Others, each with the reason.")
+    restarts: list[SecretRestart] = Field(
+        default_factory=list, alias="Restarts", description="Both of these, by the names of their services."
+    )
 
 
 class SecretListRequest(Message):

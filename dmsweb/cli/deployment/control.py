@@ -253,8 +253,10 @@ def _delete_deployment(
         out.print_line(
             f"{name} ({response['ID'][:8]}) {verb_form} deleted; the site only remembers who ran it, and when"
         )
-        for service in response.get("KeptContainers") or ():
-            out.print_line(f"the kept container of {service} {verb_form} deleted with its files")
+        if services := response.get("KeptContainers"):
+            out.print_line(f"what {', '.join(services)} wrote outside volumes {verb_form} deleted")
+        for remaining in response.get("RemainingVolumes") or ():
+            out.print_line(f"the volume {remaining} stays; {DMS} volumes delete {remaining} deletes it")
         for key in response.get("OneOffs") or ():
             out.print_line(f"its one-off {key[:8]} {verb_form} deleted")
         _print_deleted_volumes(out, response, verb_form)

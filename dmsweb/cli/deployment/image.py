@@ -37,7 +37,7 @@ def _format_image_users(item: answers.ImageItem) -> str:
     help="List images, the largest first, with who brought them and what uses them.",
     group=image,
 )
-@click.option("--node", default="", metavar="NAME", help="Only images on this node.")
+@click.option("--node", default="", metavar="NAME", help="Only images on this machine.")
 @click.option("--search", default="", metavar="TEXT", help="Only images with this text in their name.")
 def listing(session: Session, node: str, search: str) -> None:
     response = session.call(

@@ -28,7 +28,7 @@ def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
     needed = deployment.get("needed")
     notes = (
         f"place {deployment['queue_place']} in the queue" if deployment.get("queue_place") else "",
-        deployment.get("job_of") and f"a job of {deployment['job_of']}",
+        deployment.get("job_of") and f"from {deployment['job_of']}",
         deployment["reason"],
     )
     return {

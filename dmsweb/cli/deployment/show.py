@@ -163,7 +163,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         if succession := document.get("succession"):
             out.print_line(succession["words"])
         if document["site"]:
-            out.print_line(f"a job of {document['job_of']}, which orchestrates it ({document['site']})")
+            out.print_line(
+                f"part of a deployment of {document['job_of']}, which manages it ({document['site']})"
+            )
         if document["queue_place"]:
             reason = f": {document['queue_why']}" if document.get("queue_why") else ""
             out.print_line(f"waiting: place {document['queue_place']} of {document['queue_length']}{reason}")

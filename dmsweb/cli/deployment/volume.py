@@ -58,7 +58,7 @@ def _build_volume_row(item: answers.VolumeItem) -> list[str]:
     help="List volumes, the largest first, with their owners and the allocations that mount them.",
     group=volume,
 )
-@click.option("--node", default="", metavar="NAME", help="Only volumes on this node.")
+@click.option("--node", default="", metavar="NAME", help="Only volumes on this machine.")
 @call_and_print("/dms/node/volume/list", Node="node")
 def listing(out: Output, answer: answers.VolumeListResponse) -> None:
     rows = [_build_volume_row(item) for item in answer["Volumes"]]

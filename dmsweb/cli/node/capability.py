@@ -115,7 +115,7 @@ def _parse_price(text: str) -> dict[str, str]:
         raise Refusal("invalid_capability", f"--price {text[:80]}: {error}", hint=RATES_HINT) from None
 
 
-@cli_command("preferences", help="Show or change which work this node accepts.")
+@cli_command("preferences", help="Show or change which work this machine accepts.")
 @click.option(
     "--set",
     "settings",

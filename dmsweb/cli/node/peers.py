@@ -164,7 +164,7 @@ def discard(number: int) -> str:
 @call_and_print("/dms/node/peers/end", DID="did")
 def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
-    out.log("the site stays out until it is invited again; its jobs here are stopped")
+    out.log("the site stays out until it is invited again; its work here is stopped")
 
 
 @cli_command("invite", help="Create a link with which another site joins this one.")

@@ -38,7 +38,7 @@ COLUMNS = {
     type=click.Choice([choice.value for choice in Period if choice is not Period.NOW]),
     help="Show what was used in this time; without it, what is used at the moment.",
 )
-@click.option("--node", default="", metavar="NAME", help="Only workloads on this node.")
+@click.option("--node", default="", metavar="NAME", help="Only workloads on this machine.")
 def top(session: Session, by: str, last: str | None, node: str) -> None:
     response = session.whole(
         "/dms/node/usage/list", "Lines", By=by, Period=last or Period.NOW.value, Node=node

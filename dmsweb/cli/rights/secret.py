@@ -58,10 +58,14 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
 
     def render(out: Output) -> None:
         out.print_line(f"{response['Name']} is {'stored' if response['New'] else 'changed'}")
-        for allocation in response["Restarted"]:
-            out.print_line(f"restarting {allocation}")
-        for allocation in response["NotRestarted"]:
-            out.print_line(f"not restarted: {allocation}")
+        restarted, refused = response["Restarted"], response["NotRestarted"]
+        if restarts := response.get("Restarts"):  # sites before 0.6 have only the two lists above
+            restarted = [entry["Name"] for entry in restarts if not entry["Problem"]]
+            refused = [f"{entry['Name']}: {entry['Problem']}" for entry in restarts if entry["Problem"]]
+        for service in restarted:
+            out.print_line(f"restarting {service}")
+        for service in refused:
+            out.print_line(f"not restarted: {service}")
         deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
         if deployments and not restart and not response["New"]:
             out.print_line(

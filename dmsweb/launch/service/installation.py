@@ -309,7 +309,7 @@ def _leave_site() -> bool:
             return False
         raise Refusal(
             "cannot_leave",
-            f"this node cannot leave its site: {problem['detail']}",
+            f"this machine cannot leave its site: {problem['detail']}",
             status=409,
             hint=problem.get("hint")
             or f"{DMS} machines drain --node NAME --stop at the host node ends its work",

@@ -340,6 +340,12 @@ def left(expires_at: datetime) -> float:
 
 
 @register.filter
+def time_in(did: str, times: dict[str, datetime]) -> datetime | None:
+    """Return the time that belongs to a DID, if there is one."""
+    return times.get(did)
+
+
+@register.filter
 def name_in(did: str, names: dict[str, str]) -> str:
     """Return the name of a DID, empty if it has none here."""
     return names.get(did, "")

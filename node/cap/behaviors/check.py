@@ -66,7 +66,7 @@ def cap_check(call: Call, request: CapCheckRequest) -> CapCheckResponse:
     if not call.is_root and request.who != call.invoker.did:
         raise Refusal(
             "not_authorized",
-            "only a root of this node may ask about others",
+            "only an administrator may ask about others",
             status=403,
             hint=f"ask about yourself: {call.invoker.did}",
         )

@@ -264,7 +264,7 @@ def cap_grant(call: Call, request: CapGrantRequest) -> CapTokensResponse:
     if not call.is_root:
         raise Refusal(
             "not_authorized",
-            "only a root of this node may grant capabilities in its name",
+            "only an administrator may grant capabilities in the site's name",
             status=403,
             hint="delegate capabilities that you hold yourself: /dms/cap/delegate",
         )
@@ -290,7 +290,7 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     if not call.is_root:
         raise Refusal(
             "not_authorized",
-            "only a root of this node may delegate what others gave to the node",
+            "only an administrator may delegate what others gave to the site",
             status=403,
             hint="leave Anchor out to delegate capabilities that you hold yourself",
         )
@@ -374,7 +374,7 @@ def get_issued_token_row(number: int, key: str) -> TokenRow:
     if row is None:
         refusal = not_found("token", key or str(number))
         refusal.hint = (
-            f"`{DMS} people cap list` shows the tokens of this node; only the issuer can revoke a token"
+            f"`{DMS} people cap list` shows the tokens of this site; only the issuer can revoke a token"
         )
         raise refusal
     return row
@@ -428,7 +428,7 @@ def _require_held_capabilities(call: Call, require: Iterable[Token]) -> None:
             "not_authorized",
             f"you cannot accept tokens for capabilities that you lack: {', '.join(missing_paths)}",
             status=403,
-            hint="ask a root of this node",
+            hint="ask an administrator",
             reasons=tuple(
                 Reason("capability", f"you do not hold {path}", "Require") for path in missing_paths
             ),

@@ -59,8 +59,7 @@ class Meter:
         if self.guest_results:
             parts.append(f"{self._format_amount(self.guest_results)} in guests' results")
         if self.others:
-            shared = " and shared" if self.unit == "cores" else ""
-            parts.append(f"{self._format_amount(self.others)} used by others{shared}")
+            parts.append(f"{self._format_amount(self.others)} used by other programs")
         return " · ".join(parts)
 
     @property

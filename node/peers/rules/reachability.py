@@ -51,7 +51,7 @@ def explain_outgoing_failure(pair: SitePair, cause: Refusal) -> ConnectionProble
     if pair.lends_to_us:
         effect = f"no work can be started on {pair.name}, and logs and results do not arrive from there"
     elif pair.borrows_from_us:
-        effect = f"jobs of {pair.name} cannot fetch their uploads and datasets"
+        effect = f"deployments of {pair.name} cannot fetch their uploads and datasets"
     else:
         effect = f"no request of this site arrives at {pair.name}"
     if not isinstance(cause, Unreachable) or cause.step == "clock":
@@ -66,7 +66,7 @@ def explain_incoming_failure(pair: SitePair, *, is_certain: bool = True) -> Conn
     """Return the problem of a site that answers this one, but cannot call it."""
     effects = []
     if pair.lends_to_us:
-        effects.append(f"jobs on {pair.name} cannot fetch uploads and datasets from here")
+        effects.append(f"deployments on {pair.name} cannot fetch uploads and datasets from here")
     if pair.borrows_from_us:
         effects.append(f"{pair.name} cannot run work here")
     hint = _suggest_connection(pair)

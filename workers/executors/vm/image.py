@@ -90,7 +90,7 @@ done
 shift
 [ "$FIRMWARE" = auto ] && choose_firmware
 if [ "$FIRMWARE" = uefi ]; then
-  [ -r "$UEFI_CODE" ] || fail "the image needs UEFI, and this node has no such firmware:" \
+  [ -r "$UEFI_CODE" ] || fail "the image needs UEFI, and this machine has no such firmware:" \
     "install it there (Debian, Ubuntu: apt install ovmf), and restart the node"
   # The variables hold the guest's boot entries. They fit only a firmware of the same size.
   variables=uefi-$(wc -c < "$UEFI_VARS" | tr -d ' ').$UEFI_FORMAT

@@ -113,7 +113,7 @@ def _compute_expiry(person: Identity, for_s: float | None, now: datetime) -> dat
 def find_network_refusal(deployment: Deployment) -> Refusal | None:
     """Return why no router could let a computer in, or None."""
     if deployment.site:
-        text = f"{deployment.name} is a job of another site, which decides who joins its network"
+        text = f"{deployment.name} belongs to another site, which decides who joins its network"
         return Refusal("no_network", text, status=409, hint="connect at the site that has deployed it")
     if deployment.status in states.TERMINAL or deployment.stopping or not deployment.launched:
         text = f"{deployment.name} does not run, so it has no private network"

@@ -65,7 +65,7 @@ def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_decline
         (site.admin, "node/cost/budget/set", {"For": "alice", "Amount": "0 EUR"}, "budget"),
         (site.admin, "allowance/withdraw", {"Allowance": "privileged", "For": ["alice"]}, "privileged"),
         (site.admin, "node/drain", {}, "drain"),
-        (site.admin, "node/onboarding/offboard", {}, "container of lab is deleted"),
+        (site.admin, "node/onboarding/offboard", {}, "lab wrote outside volumes is deleted"),
         (site.alice, "node/deployment/secret/delete", {"Name": "KEY", "Force": True}, "KEY"),
     ]
     for caller, path, payload, loss in commands:
@@ -76,8 +76,8 @@ def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_decline
         assert not [effect for effect in effects if "workers.tasks" in repr(effect)]
     with pytest.raises(Refusal, match="is used by"):
         collect_warnings(site.alice, "node/deployment/secret/delete", Name="KEY")
-    assert "container of lab is deleted" in preview_leaving(site.node)[0]
-    assert preview_site_end(purge=True) == [f"{SLEEPER}it is deleted with its kept containers"]
+    assert "lab wrote outside volumes is deleted" in preview_leaving(site.node)[0]
+    assert preview_site_end(purge=True) == [f"{SLEEPER}it is deleted with what it wrote outside volumes"]
     assert Onboarding.objects.exists() and KeptContainer.objects.exists()
 
 

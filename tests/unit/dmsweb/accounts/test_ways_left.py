@@ -81,7 +81,7 @@ def test_revocation_reports_access_that_remains_through_a_third_site(here: Local
     (way,) = command("cap", "revoke", str(number))["ways"]
     assert "holds a token from" in way["Through"]
     assert (way["Capabilities"], way["Command"]) == ([WHO], f"./dms machines peers end {sender.did}")
-    assert "its jobs here are stopped" in way["Effect"]
+    assert "its work here is stopped" in way["Effect"]
     assert check_capability(here, sender.did)["Allowed"] and is_admitted(here, sender, own, third)
     close(here, command, way)
     assert not check_capability(here, sender.did)["Allowed"] and not is_admitted(here, sender, own, third)

@@ -163,13 +163,13 @@ def test_access_check_explains_allowed_and_denied_results(people, handed_on):
     assert "Missing:" in page
     assert f"./dms people cap grant {bob.did} /dms/node/drain" in page
     assert "</span> bob holds no token for /dms/node/drain" in page
-    assert "that names bob, from this node" in page
+    assert "that names bob, from this site" in page
     assert "Grant it" in page
     # What the link fills in is in the form.
     page = text(client.get(URL, {"subject": "bob", "give": "/dms/node/drain"}))
     assert ">/dms/node/drain</textarea>" in page
     refused = text(people.client("bob").get(URL, {"who": people.identity("charlie").did, "can": PATH}))
-    assert "ask about yourself" in refused or "only a root" in refused
+    assert "ask about yourself" in refused or "only an administrator" in refused
     assert "Missing:" in text(people.client("bob").get(URL, {"who": bob.did, "can": "/dms/node/drain"}))
 
 
@@ -317,7 +317,9 @@ def test_invitation_key_is_labelled_as_an_invitation(people, monkeypatch: pytest
     client = people.client("alice")
     assert ">an invitation<" not in client.get("/capabilities/").content.decode()
     invoke(identity=people.identity("alice"), path="/dms/node/peers/invite", payload={}, source="rest")
-    assert ">an invitation<" in client.get("/capabilities/").content.decode()
+    page = client.get("/capabilities/").content.decode()
+    assert ">an invitation<" in page
+    assert re.search(r"end of the link: <time[^>]*>in [67] d", page)
 
 
 def test_revoking_on_the_page_lists_remaining_access_paths(people, handed_on):

@@ -83,7 +83,7 @@ def test_remote_part_is_shown_with_its_errors(spread: SpreadDeployment) -> None:
 def test_ensemble_is_shown_as_a_graph_and_as_tables(spread: SpreadDeployment) -> None:
     page = page_of(spread)
     words = section(page, "ensemble")
-    assert "2 nodes, 1 edge" in words
+    assert "2 groups, 1 edge" in words
     assert "back rack-7 of lab Unhealthy db unhealthy" in words
     assert "front – back ≤ 10 ms 9.4 ms near" in words
     assert page.count('<svg class="graph') == 2
@@ -151,8 +151,8 @@ def test_job_page_shows_its_origin_site_and_committed_resources(
         assert text in words
     assert f"/peers/{spread.peer.pk}/" in page
     assert "The site that has sent it is informed" in page
-    assert "job of lab" in page
-    assert "job of lab" in spread.people.client("alice").get("/jobs/").content.decode()
+    assert ">from lab<" in page
+    assert ">from lab<" in spread.people.client("alice").get("/jobs/").content.decode()
 
 
 def test_provider_cannot_redeploy_a_job_of_another_site(spread: SpreadDeployment) -> None:
@@ -211,7 +211,7 @@ def test_lists_show_the_location_and_origin_site_of_a_job(spread: SpreadDeployme
     spread.people.deploy("alice")
     client = spread.people.client("alice")
     page = client.get("/deployments/").content.decode()
-    assert "job of lab" in page
+    assert ">from lab<" in page
     assert len(client.get("/deployments/").context["listing"].rows) == 2
     (row,) = client.get("/deployments/?site=jobs").context["listing"].rows
     assert (row.job_of, row.where) == ("lab", f"{spread.people.node.name} · 1 of 1 running")
@@ -363,9 +363,9 @@ def test_large_ensemble_graph_scrolls_and_long_ids_are_shortened(spread: SpreadD
     peer_id = "12D3KooWMZuwA9iZck4W1jpbvQrRSe38NTrL4un57NuYfR9xsvfw"
     reason = {"check": "peer", "message": "pinned to another machine", "needed": peer_id, "available": "none"}
     Deployment.objects.filter(pk=spread.deployment.pk).update(reasons=[reason], status="Failed")
-    assert "Nodes and edges of" not in page_of(spread)
+    assert "Groups and edges of" not in page_of(spread)
     words = section(page_of(spread, tab=""), "reasons")
     assert "12D3…svfw" in words and peer_id not in words
     spread.deployment.ensemble["V1"]["nodes"] |= {f"n{number}": {} for number in range(12)}
     Version.objects.update(ensemble=spread.deployment.ensemble)
-    assert 'aria-label="Nodes and edges of wide"' in page_of(spread)
+    assert 'aria-label="Groups and edges of wide"' in page_of(spread)

@@ -161,7 +161,7 @@ def test_meter_segments_stay_within_the_bar(total, allocated, committed, others)
 
 def test_meter_text_states_its_numbers():
     reading = Meter("CPU", 1600, 720, 190, 100, "cores", "")
-    assert reading.text == "7.2 of 16 cores in use · 1.9 reserved · 1 used by others and shared"
+    assert reading.text == "7.2 of 16 cores in use · 1.9 reserved · 1 used by other programs"
     assert [part.kind for part in reading.segments] == ["allocated", "committed", "others"]
 
 

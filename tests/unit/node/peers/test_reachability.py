@@ -83,7 +83,9 @@ def test_join_has_no_warning_if_both_directions_work(here, there):
 
 def test_join_and_doctor_say_what_fails_if_the_inviter_cannot_call_back(here, there):
     (warning,) = join_pool(here, there, callback=False)["Warnings"]
-    assert warning.startswith("there cannot connect to this site, so jobs on there cannot fetch uploads")
+    assert warning.startswith(
+        "there cannot connect to this site, so deployments on there cannot fetch uploads"
+    )
     assert warning.index(f"{CONNECT} on both sites") < warning.index("DMS_TLS=self ./dms up --bind")
     site = check_connections(invoke(here.root, CHECK))[1]
     assert not site.ok

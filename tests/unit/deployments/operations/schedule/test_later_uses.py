@@ -63,4 +63,5 @@ def test_deleting_a_deployment_with_volumes_spares_those_of_a_schedule(
     scene.run(make_shop_ensemble())
     clock.set(tree=TREE)
     [one] = scene.ask("delete", ID=scene.key, WithVolumes=True, DryRun=True)["ItsVolumes"]
+    assert scene.ask("delete", ID=scene.key, DryRun=True)["RemainingVolumes"] == [one["Name"]]
     assert "a schedule" in one["Spared"]

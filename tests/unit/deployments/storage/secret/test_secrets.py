@@ -121,6 +121,17 @@ def test_the_log_hides_the_values_of_all_attempts(place: SecretSite) -> None:
     assert deployment.status in states.UNFINISHED
 
 
+def test_restart_names_the_service_without_its_ensemble_node(place: SecretSite) -> None:
+    place.set(place.alice, "KEY")
+    deployment = place.deploy(place.alice, "KEY")
+    spec = deployment.ensemble["V1"]["allocations"]["one"]
+    create_instance_row(deployment, place.node, "here.one", spec=spec, status="running")
+    response = place.set(place.alice, "KEY", "second-value", Restart=True)
+    assert [entry["Name"] for entry in response["Restarts"]] == [f"{deployment.name}: one"]
+    [released_entry] = response["Restarted"] + response["NotRestarted"]
+    assert released_entry.startswith(f"{deployment.name}: here.one")
+
+
 def used_by(place: SecretSite, who: Identity) -> dict[str, list[tuple[str, str]]]:
     listed = place.ask(who, "secret/list")["Secrets"]
     return {item["Name"]: [(one["Kind"], one["Name"]) for one in item["UsedBy"]] for item in listed}
