@@ -105,8 +105,8 @@ def test_examples_use_the_image_of_the_pytorch_template() -> None:
         assert set(images) <= {PYTORCH.official}, path
 
 
-def test_glossary_has_twenty_entries() -> None:
-    assert (ROOT / "docs/guide/glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
+def test_glossary_has_twenty_one_entries() -> None:
+    assert (ROOT / "docs/guide/glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 21
 
 
 def test_guide_has_examples_and_uses_no_command_aliases() -> None:
