@@ -26,6 +26,7 @@ from deployments.lifecycle.chain.rest import PredecessorNamesMixin
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
+from deployments.monitoring.progress.selectors import JobProgress, Progress, load_job_progress
 from deployments.operations.change.api import UpdateSerializer
 from deployments.operations.change.selectors import UPDATE, find_active_update
 from deployments.pages.listing import derive_listed_state, load_lost_parts
@@ -111,6 +112,21 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     )
     ports = serializers.SerializerMethodField(help_text="The public ports of its running allocations.")
     state = serializers.SerializerMethodField(help_text=STATE_HELP)
+    progress = serializers.SerializerMethodField(
+        help_text="The newest progress bar of a job. Null without one, or without the right to read the logs."
+    )
+
+    @schema_from_return_type
+    def get_progress(self, row: Deployment) -> Progress | None:
+        """Return how far the job is."""
+        progress = self._progress_by_deployment.get(row.pk)
+        return progress.to_document() if progress else None
+
+    @cached_property
+    def _progress_by_deployment(self) -> dict[str, JobProgress]:
+        """The progress of all rows of the page, or of the one row."""
+        rows: list[Any] = getattr(self.parent, "instance", None) or [self.instance]
+        return load_job_progress(get_caller_identity(self.context["request"]), rows)
 
     def get_state(self, row: Deployment) -> str:
         """Return the word that the list of deployments shows."""
@@ -247,6 +263,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "machines",
             "ports",
             "only_tasks",
+            "progress",
             "attempt",
             "metadata",
             "awaits",

@@ -12,7 +12,7 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.allowances import grant_posted_allowances
-from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing
+from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
 from deployments.pages.schedules import list_schedule_lines
 from deployments.placement.consent.rules import CONSENT_NEEDED
 from deployments.placement.consent.views import accept_posted_sites
@@ -44,6 +44,7 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
     context = {
         "listing": listing,
         "row_actions": row_actions,
+        "job_progress": load_row_progress(identity, listing.rows),
         "selects": any(actions.selectable for actions in row_actions.values()),
         "schedules": schedules,
         "more_schedules": more_schedules,

@@ -82,6 +82,7 @@ class Allocation(Recorded):
         "had_oom_kill",
         "progress",
         "progress_kind",
+        "progress_bar",
         "health_detail",
         "health_failures",
         "health_checked_at",
@@ -483,6 +484,12 @@ class Allocation(Recorded):
         editable=False,
         choices=states.build_enum_choices(ProgressKind),
         help_text="Whether the progress text describes ordinary work, the build of an image, or an obstacle.",
+    )
+    progress_bar = models.JSONField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The description and the figures of the newest progress bar in the output of a task.",
     )
     exit_code = models.IntegerField(
         null=True,

@@ -18,6 +18,7 @@ from deployments.access.open.selectors import Publication, group_publications
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
+from deployments.monitoring.progress.selectors import JobProgress, load_job_progress
 from deployments.pages.arrays.lines import (
     ARRAY_DISPLAY_STATE,
     ArrayLine,
@@ -35,7 +36,7 @@ PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
     *("created_at", "queued_at", "awaits", "waits_for_machine", "asleep_at", "off_hours_at", "running_at"),
-    *("reason_code", "reason_fields", "team_id", "team_level", "owner__name", "owner__did"),
+    *("reason_code", "reason_fields", "only_tasks", "team_id", "team_level", "owner__name", "owner__did"),
 )
 FILTER_PARAMETERS = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
@@ -216,6 +217,16 @@ def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
         )
         for deployment in deployments
     ]
+
+
+def load_row_progress(
+    identity: Identity, rows: Iterable[DeploymentRow | ArrayLine]
+) -> dict[str, JobProgress]:
+    """Return the progress of the listed jobs by their id, except for those that have finished."""
+    deployments = (row.deployment for row in rows if isinstance(row, DeploymentRow))
+    return load_job_progress(
+        identity, (deployment for deployment in deployments if deployment.outcome != Outcome.COMPLETED)
+    )
 
 
 def _format_place(node: str, site: str) -> str:

@@ -54,6 +54,9 @@ class LogPartRequest(OfAllocation):
         ge=0,
         description="Maximum number of bytes of text in the response.",
     )
+    omit_redraws: bool = Field(
+        False, alias="OmitRedraws", description="Leave out overwritten states of progress bars."
+    )
 
     @field_validator("cursor")
     @classmethod
@@ -70,6 +73,7 @@ class LogPartRequest(OfAllocation):
             since=self.since,
             until=self.until,
             attempt=self.attempt,
+            omit_redraws=self.omit_redraws,
         )
 
 

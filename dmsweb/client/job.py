@@ -82,6 +82,11 @@ class Job:
         """The names of the machines on which it is placed."""
         return [format_machine_name(machine) for machine in self.info["machines"]]
 
+    @property
+    def progress(self) -> answers.Progress | None:
+        """The newest progress bar in its output, if any, with `percent`, `done`, `total` and `remaining_s`."""
+        return self.info.get("progress")
+
     def refresh(self) -> Self:
         """Read the job again, and return it."""
         self._document = self._session.deployment(self.id)

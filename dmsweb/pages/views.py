@@ -21,6 +21,7 @@ from deployments.pages.listing import (
     DeploymentRow,
     build_deployment_rows,
     count_deployments_by_state,
+    load_row_progress,
     select_list_columns,
 )
 from deployments.pages.quota import build_quota_meters
@@ -95,6 +96,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "totals": totals,
         "rows": table,
         "row_actions": build_row_actions(identity, table),
+        "job_progress": load_row_progress(identity, table),
         "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": list_managed_join_requests(identity)[:SHOWN],

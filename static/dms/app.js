@@ -173,7 +173,3 @@ window.dmsUndrawn = (box) => {
   told.hidden = false;
   told.textContent = "The chart library did not load. Reload the page.";
 };
-
-// Remove escape sequences and control characters from a log, which only make sense in terminals. Tabs and newlines stay.
-const CONTROL = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]PX^_][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
-window.dmsPlainLog = (more) => more.replace(/\r\n/g, "\n").replace(CONTROL, "");

@@ -1,22 +1,25 @@
 // This script follows the log of the chosen allocation over a WebSocket. It keeps a limited amount of text, and can
 // pause and search it.
-const clean = window.dmsPlainLog;
-const MAX_CHARS = 2_000_000;
+const { LogScreen } = await import(document.getElementById("log-text").dataset.screen);
+const LIMITS = { lines: 20_000, characters: 2_000_000, columns: 4000 };
 const BACKOFF_MS = [500, 1000, 2000, 5000];
 const box = document.getElementById("log-text");
 const byId = (id) => document.getElementById(id);
 let socket = null;
-let text = "";
-let held = "";
-let paused = false;
+let screen = new LogScreen(LIMITS);
+// The lines that stay on the page while it is paused.
+let frozen = null;
 let failures = 0;
 let current = "";
 let painting = false;
 let times = false;
 let found = null;
-const LINE_MAX = 4000;
-const ENDLESS = new RegExp(`^(.{${LINE_MAX}})(.+)$`, "gm");
-const cut = (shown) => shown.replace(ENDLESS, (_, begin, rest) => `${begin} ... ${rest.length} more characters; the download has the whole line`);
+let placeholder = "";
+
+function formatLine({ at, text, omitted }) {
+  const rest = omitted ? ` ... ${omitted} more characters; the download has the whole line` : "";
+  return `${times && at ? `${at} ` : ""}${text}${rest}`;
+}
 
 function state(word, colour) {
   const mark = byId("log-state");
@@ -32,7 +35,7 @@ const atEnd = () => box.scrollHeight - box.scrollTop - box.clientHeight < 40;
 function mark(lines, search) {
   const parts = [];
   for (const line of lines) {
-    let rest = line.slice(0, LINE_MAX);
+    let rest = line;
     for (let at = rest.toLowerCase().indexOf(search); at >= 0; at = rest.toLowerCase().indexOf(search)) {
       const hit = document.createElement("mark");
       hit.textContent = rest.slice(at, at + search.length);
@@ -51,10 +54,12 @@ async function searchAll() {
   const [allocation, query] = current.split("?");
   state("searching", "grey");
   try {
-    const address = `${box.dataset.api}${encodeURIComponent(allocation)}/logs/?${query}&ignore_case=1&context=2&search=${encodeURIComponent(search)}`;
+    const address = `${box.dataset.api}${encodeURIComponent(allocation)}/logs/?${query}&omit_redraws=1&ignore_case=1&context=2&search=${encodeURIComponent(search)}`;
     const answer = await fetch(address, { credentials: "same-origin" });
     if (!answer.ok) throw new Error((await answer.json()).detail);
-    found = clean(await answer.text());
+    const matches = new LogScreen(LIMITS);
+    matches.write(await answer.text());
+    found = matches.listLines().map(formatLine);
     state("whole log searched", "green");
   } catch (error) {
     state(error.message || "the search failed", "red");
@@ -66,14 +71,15 @@ function paint() {
   painting = false;
   const follow = atEnd();
   const search = byId("log-search").value.trim().toLowerCase();
+  const lines = (frozen ?? screen.listLines()).map(formatLine);
   if (found !== null && search) {
-    mark(found.split("\n"), search);
+    mark(found, search);
   } else if (!search) {
     found = null;
-    box.textContent = cut(text) || (current ? "" : nothing());
+    box.textContent = lines.map((line) => `${line}\n`).join("") || (current ? placeholder : nothing());
   } else {
     found = null;
-    mark(text.split("\n").filter((line) => line.toLowerCase().includes(search)), search);
+    mark(lines.filter((line) => line.toLowerCase().includes(search)), search);
   }
   if (follow) box.scrollTop = box.scrollHeight;
 }
@@ -85,13 +91,8 @@ function repaint() {
 }
 
 function add(raw) {
-  const more = clean(raw);
-  if (paused) {
-    held = (held + more).slice(-MAX_CHARS);
-    return;
-  }
-  text = (text + more).slice(-MAX_CHARS);
-  repaint();
+  screen.write(raw);
+  if (!frozen) repaint();
 }
 
 function follow() {
@@ -118,14 +119,15 @@ function follow() {
 }
 
 function connect(wanted) {
-  text = "";
-  held = "";
+  screen = new LogScreen(LIMITS);
+  frozen &&= [];
+  placeholder = "";
   found = null;
   repaint();
   state("connecting", "grey");
   const [allocation, query] = wanted.split("?");
   const scheme = window.location.protocol === "https:" ? "wss" : "ws";
-  const mine = new WebSocket(`${scheme}://${window.location.host}/ws/logs/${encodeURIComponent(allocation)}/?${query}`);
+  const mine = new WebSocket(`${scheme}://${window.location.host}/ws/logs/${encodeURIComponent(allocation)}/?${query}&timestamps=1&omit_redraws=1`);
   socket = mine;
   let ended = false;
   mine.addEventListener("open", () => state("following", "green"));
@@ -138,7 +140,8 @@ function connect(wanted) {
     if (message.end) {
       ended = true;
       state(message.problem || "ended", message.problem ? "red" : "grey");
-      if (!text && !held) box.textContent = message.problem ? "" : "The log is empty.";
+      if (!message.problem && !screen.listLines().length) placeholder = "The log is empty.";
+      repaint();
     }
   });
   mine.addEventListener("close", () => {
@@ -151,13 +154,11 @@ function connect(wanted) {
 }
 
 byId("log-pause").addEventListener("click", (event) => {
-  paused = !paused;
+  const paused = !frozen;
+  frozen = paused ? screen.listLines() : null;
   event.currentTarget.setAttribute("aria-pressed", String(paused));
   event.currentTarget.querySelector("span").textContent = paused ? "Resume" : "Pause";
-  if (!paused) {
-    add(held);
-    held = "";
-  }
+  repaint();
 });
 byId("log-search").addEventListener("input", () => { found = null; repaint(); });
 byId("log-search").addEventListener("keydown", (event) => { if (event.key === "Enter") searchAll(); });

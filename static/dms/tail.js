@@ -1,10 +1,9 @@
 // This script shows the last lines of a few copies on the Overview, merged by their times, and follows them.
-const clean = window.dmsPlainLog;
 const LINES = 50;
-const LINE_MAX = 400;
+const LIMITS = { lines: LINES, characters: Infinity, columns: 400 };
 const AGAIN_MS = 3000;
-const STAMP = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) /;
 const box = document.getElementById("log-text");
+const { LogScreen } = box ? await import(box.dataset.screen) : {};
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hour12: false, timeZone: document.body.dataset.zone || undefined });
 // The followed logs, by the instance and its attempt.
 const followed = new Map();
@@ -16,9 +15,12 @@ function mark(text, more = "") {
 
 function linesOf(source) {
   let at = "";
-  return source.text.split("\n").filter((line, place, all) => line || place < all.length - 1).map((line) => {
-    at = STAMP.exec(line)?.[1] ?? at;
-    return { at, name: source.name, text: line.replace(STAMP, "") };
+  let order = "";
+  return source.screen.listLines().map((line) => {
+    at = line.at || at;
+    // A bar may be newer than the line below it, and still stays above it.
+    if (at > order) order = at;
+    return { at, order, name: source.name, text: line.omitted ? `${line.text}…` : line.text };
   });
 }
 
@@ -27,7 +29,7 @@ function paint() {
   const sources = [...followed.values()];
   const atEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
   const width = Math.max(...sources.map((source) => source.name.length));
-  const lines = sources.flatMap(linesOf).sort((a, b) => (a.at > b.at) - (a.at < b.at)).slice(-LINES);
+  const lines = sources.flatMap(linesOf).sort((a, b) => (a.order > b.order) - (a.order < b.order)).slice(-LINES);
   box.replaceChildren(
     ...lines.flatMap((line) => [
       line.at ? mark(clock.format(new Date(line.at)), "tail-time") : "",
@@ -48,14 +50,13 @@ function repaint() {
 function connect(key, source) {
   if (followed.get(key) !== source) return;
   const scheme = window.location.protocol === "https:" ? "wss" : "ws";
-  const socket = new WebSocket(`${scheme}://${window.location.host}/ws/logs/${encodeURIComponent(source.id)}/?tail=${LINES}&timestamps=1`);
+  const socket = new WebSocket(`${scheme}://${window.location.host}/ws/logs/${encodeURIComponent(source.id)}/?tail=${LINES}&timestamps=1&omit_redraws=1`);
   let ended = false;
   source.socket = socket;
-  socket.addEventListener("open", () => { Object.assign(source, { text: "", live: true }); repaint(); });
+  socket.addEventListener("open", () => { Object.assign(source, { screen: new LogScreen(LIMITS), live: true }); repaint(); });
   socket.addEventListener("message", (event) => {
     const message = JSON.parse(event.data);
-    const lines = (source.text + clean(message.text ?? "")).split("\n").slice(-LINES - 1);
-    source.text = lines.map((line) => (line.length > LINE_MAX ? `${line.slice(0, LINE_MAX - 1)}…` : line)).join("\n");
+    source.screen.write(message.text ?? "");
     source.problem = message.problem;
     ended ||= message.end;
     repaint();
@@ -76,7 +77,7 @@ function follow() {
   }
   for (const [key, { log, name }] of wanted) {
     if (followed.has(key)) continue;
-    followed.set(key, { id: log, name, text: "" });
+    followed.set(key, { id: log, name, screen: new LogScreen(LIMITS) });
     connect(key, followed.get(key));
   }
 }

@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
@@ -63,6 +63,8 @@ def fetch_remote_log_part(allocation: Allocation, query: LogQuery, cursor: str) 
     }
     if query.tail is not None:
         request["Tail"] = query.tail
+    if query.omit_redraws:
+        request["OmitRedraws"] = True
     request |= {
         name: at.isoformat()
         for name, at in (("Since", query.since), ("Until", query.until))
@@ -105,6 +107,9 @@ def read_remote_log(
         try:
             part = fetch_remote_log_part(allocation, query, cursor)
         except Refusal as refusal:
+            if query.omit_redraws and refusal.code == "invalid_request":
+                query = replace(query, omit_redraws=False)  # releases before 0.6 refuse the field
+                continue
             waits = isinstance(refusal, Unreachable) or refusal.code in TRANSIENT_CODES
             if not begun:
                 raise

@@ -16,6 +16,7 @@ from deployments.lifecycle.allocation.rules.usage import GpuPortion, compute_cpu
 from deployments.lifecycle.allocation.services.samples import is_first_in_step, store_allocation_samples
 from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
+from deployments.spec.ensemble.model import AllocationType
 from node.capability.rules.preferences import INTERRUPTIBLE
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.quantities import format_byte_size
@@ -27,6 +28,7 @@ from workers.executors.base import Cause, ExecutionStats, Executor, ExecutorErro
 from workers.executors.registry import get_executors
 from workers.probes.gpu_use import GpuSnapshot, take_gpu_snapshot
 from workers.runner.owner_watch import OwnerWatch
+from workers.runner.progress_bars import sample_progress_bars
 
 logger = logging.getLogger(__name__)
 MIN_EXCESS_CHANGE_BYTES = 16 << 20
@@ -42,6 +44,7 @@ class RunningAllocation:
     attempt: int
     gpus: tuple[Gpu, ...]
     reserved_ram_bytes: int = 0
+    is_task: bool = False
 
 
 class Sampler:
@@ -92,6 +95,7 @@ class Sampler:
         )
         used_by_owner = _find_cards_used_by_owner(gpus, running, pids) if gpus and interruptible else []
         self._owner_watch.review(used_by_owner, timezone.now())
+        sample_progress_bars([allocation.allocation_id for allocation in running if allocation.is_task])
         return stored_count
 
     def _evict_for_memory_pressure(
@@ -132,6 +136,7 @@ class Sampler:
             "attempt",
             "granted__gpus",
             "granted__ram__size",
+            "type",
         )
         return [
             RunningAllocation(
@@ -141,8 +146,9 @@ class Sampler:
                 attempt,
                 tuple(Gpu.parse(gpu) for gpu in gpus or ()),
                 int(ram or 0),
+                is_task=kind == AllocationType.TASK,
             )
-            for pk, execution_id, executor, attempt, gpus, ram in rows.values_list(*columns)
+            for pk, execution_id, executor, attempt, gpus, ram, kind in rows.values_list(*columns)
         ]
 
     def _build_samples(

@@ -32,6 +32,7 @@ from workers.runner.gpu_faults import examine_gpus_after
 from workers.runner.hooks import run_pre_stop_hooks
 from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
+from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
 from workers.storage.files.guest_outputs import measure_guest_output
 from workers.storage.files.results import store_attempt_results
@@ -131,6 +132,7 @@ def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
     raise_if_stopping()
     allocation = job.allocation
     store_attempt_log(allocation)
+    store_final_progress_bar(allocation)
     with suppress(ExecutorError):  # nothing can be saved without the executor
         executor = get_allocation_executor(allocation)
         if not (

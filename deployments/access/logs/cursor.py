@@ -94,8 +94,8 @@ class Cursor:
         # Text from the same tenth of a second belongs to the part before the position.
         self.last_ns = since_ns + MARK_NS - 1 if since_ns else 0
 
-    def advance(self, piece: LogPiece) -> None:
-        """Advance over a piece that has been read."""
+    def advance(self, piece: LogPiece, *, within_lines: bool = False) -> None:
+        """Advance over a piece that has been read. `within_lines`: the log can be read again from any piece."""
         at_ns, stream, payload = piece
         if stream == NOTICE or not payload:
             return
@@ -109,7 +109,7 @@ class Cursor:
             if at_ns >= self.next_ns:
                 self.next_out += out
                 self.next_err += err
-        elif whole_ns > self.last_ns and not (self.open_out or self.open_err):
+        elif whole_ns > self.last_ns and (within_lines or not (self.open_out or self.open_err)):
             # Everything read before is older than this time, and no incomplete line reaches into it.
             self.next_ns, self.next_out, self.next_err = whole_ns, out, err
         self.last_ns = max(self.last_ns, at_ns)

@@ -24,6 +24,9 @@ class LogQuery:
     `search` then selects from these. `context` is the number of lines around each match. With `whole`, a follower gets
     the complete log even if it reads more slowly than the log grows. With `exact`, the log has the secrets that the
     workload has printed.
+
+    `omit_redraws` leaves out most states of a progress bar that a terminal would have overwritten. A bar then counts as
+    one line, and `tail` is approximate. `last_bytes` reads only the end of each log file, whatever `tail` says.
     """
 
     stream: str = "both"
@@ -38,6 +41,8 @@ class LogQuery:
     attempt: int = 0
     whole: bool = False
     exact: bool = False
+    omit_redraws: bool = False
+    last_bytes: int | None = None
 
     @property
     def since_ns(self) -> int | None:
@@ -80,6 +85,7 @@ def parse_log_query(params: Mapping[str, str], now: datetime) -> LogQuery:
         timestamps=parser.parse_flag("timestamps"),
         attempt=parser.parse_attempt(),
         exact=parser.parse_flag("exact"),
+        omit_redraws=parser.parse_flag("omit_redraws"),
     )
     if len(query.search) > SEARCH_MAX:
         parser.add_error(

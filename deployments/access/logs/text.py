@@ -97,7 +97,7 @@ def render_log(
     if query.search:
         yield from LogSearch(query, matches_max, search_max_s, clock, tell).run(batches)
     elif query.timestamps:
-        timestamp_formatter = TimestampLogFormatter()
+        timestamp_formatter = TimestampLogFormatter(marks_redraws=query.omit_redraws)
         for batch in batches:
             yield b"".join(map(timestamp_formatter.format_piece, batch))
     else:
@@ -129,9 +129,13 @@ class PlainLogFormatter:
 
 
 class TimestampLogFormatter:
-    """Puts the time before each line, even if a line is split between pieces."""
+    """Puts the time before each line, even if a line is split between pieces.
 
-    def __init__(self) -> None:
+    With `marks_redraws`, a piece that redraws its line begins with a carriage return and its own time.
+    """
+
+    def __init__(self, *, marks_redraws: bool = False) -> None:
+        self._marks_redraws = marks_redraws
         self._open = 0
         self._any = False
 
@@ -149,6 +153,8 @@ class TimestampLogFormatter:
             return before + payload
         body = payload[:-1] if payload.endswith(b"\n") else payload
         text = body.replace(b"\n", b"\n" + mark) + (b"\n" if payload.endswith(b"\n") else b"")
+        if continued and self._marks_redraws and payload.lstrip(b"\b").startswith(b"\r"):
+            return b"\r" + mark + text
         return before + (text if continued else mark + text)
 
 

@@ -338,6 +338,9 @@ class AllocationViewSet(
                 "context", int, description="Number of lines to show before and after each match."
             ),
             OpenApiParameter("timestamps", bool, description="Put the time before each line."),
+            OpenApiParameter(
+                "omit_redraws", bool, description="Leave out most overwritten states of progress bars."
+            ),
             OpenApiParameter("attempt", str, description="The number of an attempt, or `previous`."),
             OpenApiParameter("download", bool, description="Send the log as a file to save."),
             OpenApiParameter("gzip", bool, description="Send the log as a file compressed with gzip."),

@@ -27,6 +27,7 @@ from deployments.lifecycle.allocation.views import STATS, load_usage_rows
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
+from deployments.monitoring.progress.selectors import load_job_progress
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.use.selectors import load_job_use
 from deployments.operations.hook.behaviors import build_hook_info
@@ -102,6 +103,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         folder="job" if head.is_job else "tabs",
         cards=cards,
         use=use,
+        progress=load_job_progress(head.identity, [deployment]).get(deployment.pk),
         pipeline=load_pipeline(head.identity, deployment.pk),
         followed=choose_followed_logs(page, cards),
         activity=list_recent_activity(page),

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypedDict
 
 from capabilities.rules.statements import PlainText, Statement
+from deployments.monitoring.progress.rules import ProgressBar, dump_progress_bar, load_progress_bar
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import NoticeDocument, parse_notice_documents
 from deployments.rules.progress import ProgressKind
@@ -122,6 +123,7 @@ class InstanceDocument(TypedDict, total=False):
     host: str
     in_way: list[str]
     gap: str
+    progress_bar: dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,6 +144,7 @@ class RemoteInstanceReport:
     host: str = ""
     blocked_by: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
     blocked_reason: str = ""
+    progress_bar: ProgressBar | None = None  # releases before 0.6 send none
     tells_up: bool = True  # release 0.1 does not
 
     @classmethod
@@ -197,6 +200,7 @@ class RemoteInstanceReport:
             if isinstance(blocked_by, list)
             else (),
             blocked_reason=read_text("gap"),
+            progress_bar=load_progress_bar(body.get("progress_bar")),
             tells_up="up_at" in body,
         )
 
@@ -225,6 +229,8 @@ class RemoteInstanceReport:
                 "stop_reason_code": self.stop_reason.code,
                 "stop_reason_fields": self.stop_reason.dump()["fields"],
             }
+        if self.progress_bar:
+            body["progress_bar"] = dump_progress_bar(self.progress_bar)
         if self.paused:
             body["paused"] = True
         if self.interruption:

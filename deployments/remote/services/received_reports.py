@@ -24,6 +24,7 @@ from deployments.lifecycle.allocation.services.recovery import wake_restarting_g
 from deployments.lifecycle.nodes.services.loss import record_node_lost, record_node_return
 from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
 from deployments.models import Allocation, Deployment, Part
+from deployments.monitoring.progress.services import store_progress_bar
 from deployments.placement.services.commit import assign_ports
 from deployments.remote.messages import JobState
 from deployments.remote.rules.parts import derive_confirmed_part_state
@@ -182,6 +183,8 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
             changed |= _store_observed_state(part.deployment, row, observed)
             changed |= _store_interruption(row, instance_report.interruption)
             _store_give_back_reason(row, instance_report, job)
+            if instance_report.progress_bar:
+                store_progress_bar(row, instance_report.progress_bar)
             if instance_report.round is not None and row.status not in ALLOCATION_TERMINAL:
                 changed |= _store_ports(row, instance_report, now) | _store_blockers(
                     row, instance_report, names

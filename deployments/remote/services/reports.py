@@ -17,6 +17,7 @@ from deployments.access.subnet.provider import collect_router_reports
 from deployments.billing.cost.services.meter import list_spans_to_report
 from deployments.lifecycle.nodes.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
+from deployments.monitoring.progress.rules import load_progress_bar
 from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInstanceReport
@@ -37,8 +38,14 @@ class OutgoingJobReport:
 
     @property
     def digest(self) -> str:
-        """A digest that is equal for reports with the same content."""
-        content = json.dumps(self.state.wire() | {"Sequence": 0}, sort_keys=True)
+        """A digest that is equal for reports with the same content.
+
+        A progress bar changes all the time, so it does not count, and waits for the next regular report.
+        """
+        document = self.state.wire() | {"Sequence": 0}
+        for instance in document["Allocations"]:
+            instance.pop("progress_bar", None)
+        content = json.dumps(document, sort_keys=True)
         return hashlib.sha256(content.encode()).hexdigest()
 
 
@@ -87,6 +94,7 @@ def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstan
         host=host,
         blocked_by=tuple(row.blocked_by),
         blocked_reason=row.blocked_reason,
+        progress_bar=load_progress_bar(row.progress_bar),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
+from deployments.rules.outcomes import Outcome
 from deployments.rules.states import TERMINAL, UNFINISHED
 from dmsweb.cli.array.queries import LIST, build_arrays_table
 from dmsweb.cli.common.listing import format_age
@@ -29,6 +30,7 @@ def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
     notes = (
         f"place {deployment['queue_place']} in the queue" if deployment.get("queue_place") else "",
         deployment.get("job_of") and f"from {deployment['job_of']}",
+        _format_short_progress(deployment),
         deployment["reason"],
     )
     return {
@@ -44,6 +46,14 @@ def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
         "age": format_age(deployment["created_at"]),
         "note": "; ".join(filter(None, notes)),
     }
+
+
+def _format_short_progress(deployment: answers.Deployment) -> str:
+    progress = deployment.get("progress")
+    if not progress or deployment["outcome"] == Outcome.COMPLETED:
+        return ""
+    amount = progress["words"] if progress["percent"] is None else f"{progress['percent']} %"
+    return ": ".join(filter(None, (progress["description"], amount)))
 
 
 def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool, quiet: bool) -> None:

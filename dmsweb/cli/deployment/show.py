@@ -169,6 +169,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         if document["queue_place"]:
             reason = f": {document['queue_why']}" if document.get("queue_why") else ""
             out.print_line(f"waiting: place {document['queue_place']} of {document['queue_length']}{reason}")
+        if progress := document.get("progress"):
+            parts = (progress["description"], progress["words"], progress["postfix"])
+            out.print_line(f"progress: {' · '.join(filter(None, parts))}")
         # Release 0.1 names no price.
         if price := document.get("price", {}).get("words"):
             out.print_line(f"price: {price}")

@@ -17,6 +17,7 @@ from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
+from deployments.access.logs.redraws import drop_overdrawn_pieces
 from deployments.access.logs.text import SECOND_NS, STREAM_NUMBERS, LogPiece, build_log_notice
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -59,7 +60,8 @@ def read_engine_log(
         if skip:
             entries, skip = entries[skip:], max(skip - len(entries), 0)
         if entries:
-            yield times.build_pieces(entries, per_line=query.timestamps)
+            pieces = times.build_pieces(entries, per_line=query.timestamps)
+            yield drop_overdrawn_pieces(pieces) if query.omit_redraws else pieces
     if stopped():
         return
     document = _require_container(engine, container)

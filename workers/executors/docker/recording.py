@@ -25,6 +25,7 @@ from urllib.parse import quote
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
+from deployments.access.logs.redraws import drop_overdrawn_pieces
 from deployments.access.logs.text import LogPiece
 from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, StreamReplacer
 from node.workers.locks import is_file_locked
@@ -36,6 +37,7 @@ from workers.executors.docker.streams import HEADER_BYTES
 from workers.executors.process import logs as files
 from workers.executors.process.shim import RotatingLog
 from workers.streams.log import files as logfiles
+from workers.streams.log.excerpts import read_log_folder
 from workers.streams.log.files import NAMES
 
 READ_BYTES = 1 << 18
@@ -263,6 +265,9 @@ def _read_incomplete_recording(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield an incomplete recording, and then the rest from the engine's log."""
+    if query.last_bytes is not None:
+        yield from logs.read_engine_log(engine, container, query, stopped, recording.begins)
+        return
     if query.tail is not None:
         everything = replace(query, tail=None)
         batches = _read_incomplete_recording(
@@ -275,9 +280,7 @@ def _read_incomplete_recording(
             yield from logfiles.batch_log_pieces(logfiles.skip_first_lines(iter(batch), left))
             left -= sum(piece[2].count(b"\n") for piece in batch)
         return
-    yield from logfiles.read_log_files(
-        recording.folder, query.stream, since_ns=query.since_ns, until_ns=query.until_ns
-    )
+    yield from read_log_folder(recording.folder, query)
     yield from _read_unrecorded(engine, container, recording, query, stopped)
 
 
@@ -288,7 +291,11 @@ def _read_unrecorded(
     written, last_ns = logfiles.measure_written_logs(recording.folder)
     left = {number: written[number] for number in logs.resolve_stream_numbers(query)}
     for batch in logs.read_engine_log(
-        engine, container, replace(query, since=None, tail=None), stopped, recording.begins
+        engine,
+        container,
+        replace(query, since=None, tail=None, omit_redraws=False),
+        stopped,
+        recording.begins,
     ):
         rest: list[LogPiece] = []
         for at_ns, number, payload in batch:
@@ -299,4 +306,4 @@ def _read_unrecorded(
             if recorded_bytes < len(payload) and at_ns >= (query.since_ns or 0):
                 rest.append((at_ns, number, payload[recorded_bytes:]))
         if rest:
-            yield rest
+            yield drop_overdrawn_pieces(rest) if query.omit_redraws else rest

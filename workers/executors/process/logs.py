@@ -11,7 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import STREAM_NUMBERS, LogPiece, build_lost_notice
 from workers.executors.base import Cause, ExecutorError
-from workers.streams.log import files
+from workers.streams.log import excerpts, files
 
 EXIT_CHECK_S = 0.2
 PORTION_BYTES = 1 << 20
@@ -100,9 +100,7 @@ def read_shim_logs(
     ]
     try:
         ends = dict(tail.seek_to_end() for tail in tails) if query.follow else None
-        yield from files.read_log_files(
-            folder, query.stream, tail=query.tail, since_ns=query.since_ns, until_ns=query.until_ns, ends=ends
-        )
+        yield from excerpts.read_log_folder(folder, query, ends)
         if query.follow:
             yield from _follow(tails, query, ended, stopped)
     finally:

@@ -90,6 +90,13 @@ class OpenLog:
         index = max(bisect.bisect_left(self.times, since_ns, lo=min(1, len(self.times))) - 1, 0)
         return self.locate_line_start(self.offsets[index]) if self.offsets else 0
 
+    def locate_mark(self, since_ns: int) -> int:
+        """Return the offset of the first byte that was written since `since_ns`, which may be within a line."""
+        index = bisect.bisect_left(self.times, since_ns)
+        if index < len(self.offsets):
+            return min(self.offsets[index], self.size)
+        return self.size if self.offsets else 0
+
     def locate_line_start(self, offset: int) -> int:
         """Return the beginning of the line that contains `offset`."""
         while offset > 0:
@@ -194,25 +201,33 @@ def read_log_files(
 
     `ends` limits the newest file of each stream, by its inode. Files that are newer than those in `ends` are not read.
     """
-    numbers = STREAM_NUMBERS[stream]
-    streams = {number: open_log_parts(folder / f"{NAMES[number]}.log") for number in numbers}
-    for stream_parts in streams.values():
-        for part in stream_parts if ends is not None else ():
-            part.limit = ends.get(part.inode, 0 if part is stream_parts[-1] else None)  # type: ignore[union-attr]
-    try:
+    with open_log_streams(folder, stream, ends) as streams:
         parts = [part for stream_parts in streams.values() for part in stream_parts]
-        if tail is None and since_ns is None and (gaps := _list_gap_notices(folder, streams)):
+        if tail is None and since_ns is None and (gaps := list_gap_notices(folder, streams)):
             yield gaps
         if (since_ns or until_ns) and any(part.size and not part.offsets for part in parts):
             yield [build_log_notice("this log was stored without times, so since and until have no effect")]
         yield from batch_log_pieces(_merge_streams(streams, tail, since_ns, until_ns))
+
+
+@contextlib.contextmanager
+def open_log_streams(
+    folder: Path, stream: str, ends: Mapping[int, int] | None
+) -> Iterator[dict[int, list[OpenLog]]]:
+    """Open the files of the requested streams, by the number of the stream. `read_log_files` explains `ends`."""
+    streams = {number: open_log_parts(folder / f"{NAMES[number]}.log") for number in STREAM_NUMBERS[stream]}
+    for stream_parts in streams.values():
+        for part in stream_parts if ends is not None else ():
+            part.limit = ends.get(part.inode, 0 if part is stream_parts[-1] else None)  # type: ignore[union-attr]
+    try:
+        yield streams
     finally:
         for stream_parts in streams.values():
             for part in stream_parts:
                 part.close()
 
 
-def _list_gap_notices(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
+def list_gap_notices(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
     """Return the notices for the beginning of a log whose older lines have been deleted."""
     notices = [
         build_lost_notice(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")

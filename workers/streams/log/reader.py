@@ -14,7 +14,8 @@ from typing import Protocol
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, UnreadFilter, find_tail_position
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece, build_log_notice, build_skipped_notice
+from deployments.access.logs.redraws import CURSOR_UP
+from deployments.access.logs.text import NOTICE, LogPiece, build_log_notice, build_skipped_notice
 from node.network.buckets import TokenBucket
 from workers.executors.base import Cause, ExecutorError
 
@@ -64,10 +65,7 @@ def anchor_log_cursor(source: AttemptLogSource, query: LogQuery, cursor: Cursor)
     if (query.tail is None and query.since is None) or not source.is_running():
         return  # the log of an ended attempt no longer changes
     if query.tail is not None:
-        position = find_tail_position(
-            lambda lines: _read_snapshot(source, replace(query, tail=lines)), query.tail
-        )
-        if position is not None:
+        if position := _find_tail_start(source, query, query.tail):
             cursor.anchor(*position)
     elif query.since_ns is not None:
         since_ns = query.since_ns - query.since_ns % MARK_NS
@@ -79,6 +77,16 @@ def anchor_log_cursor(source: AttemptLogSource, query: LogQuery, cursor: Cursor)
                     out += len(payload) * (stream == 1)
                     err += len(payload) * (stream == 2)
         cursor.anchor(since_ns, out, err)
+
+
+def _find_tail_start(source: AttemptLogSource, query: LogQuery, count: int) -> tuple[int, int, int] | None:
+    """Return the position before the last `count` lines, as `find_tail_position` does."""
+    if query.omit_redraws:
+        pieces = [piece for batch in _read_snapshot(source, query) for piece in batch]
+        if pieces and pieces[0][1] == NOTICE:
+            return 0, 0, 0  # only a reader from the beginning is told that older lines are lost
+        count += sum(payload.count(CURSOR_UP) for _, _, payload in pieces)
+    return find_tail_position(lambda lines: _read_snapshot(source, replace(query, tail=lines)), count)
 
 
 def read_attempt_log(
@@ -105,7 +113,7 @@ def read_attempt_log(
                 waited = True
             time.sleep(PAUSE_S)
     if not stopped():
-        yield from _read_after_cursor(cursor, source.read_stored(build_resume_query(query, cursor)))
+        yield from _read_after_cursor(cursor, query, source.read_stored(build_resume_query(query, cursor)))
 
 
 def build_resume_query(query: LogQuery, cursor: Cursor) -> LogQuery:
@@ -126,7 +134,9 @@ def _read_snapshot(source: AttemptLogSource, query: LogQuery) -> Iterator[list[L
         yield from source.read_stored(snapshot_query)
 
 
-def _read_after_cursor(cursor: Cursor, batches: Iterator[list[LogPiece]]) -> Iterator[list[LogPiece]]:
+def _read_after_cursor(
+    cursor: Cursor, query: LogQuery, batches: Iterator[list[LogPiece]]
+) -> Iterator[list[LogPiece]]:
     rest = UnreadFilter(cursor)
     begun = bool(cursor.since_ns or cursor.seen_out or cursor.seen_err)
     for batch in batches:
@@ -135,7 +145,7 @@ def _read_after_cursor(cursor: Cursor, batches: Iterator[list[LogPiece]]) -> Ite
         begun = False
         if left := rest.drop_seen(batch):
             for piece in left:
-                cursor.advance(piece)
+                cursor.advance(piece, within_lines=query.omit_redraws)
             yield left
 
 
@@ -149,7 +159,9 @@ def _follow_live(
         # Limit the rate after the first second's worth, so that a very fast log does not occupy a core.
         pace = TokenBucket(NUMBERS.log_follow_bytes_per_s, NUMBERS.log_follow_bytes_per_s)
         left_ns = 0
-        for batch in _read_after_cursor(cursor, source.read_live(build_resume_query(query, cursor), stopped)):
+        for batch in _read_after_cursor(
+            cursor, query, source.read_live(build_resume_query(query, cursor), stopped)
+        ):
             yield batch
             at_ns = batch[-1][0]
             if may_skip and at_ns and lag.is_too_far_behind(at_ns, time.time_ns()):

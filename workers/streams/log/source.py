@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import Cursor, unpack_log_pieces
+from deployments.access.logs.cursor import MARK_NS, Cursor, unpack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.access.logs.text import LogPiece, build_broken_notice, build_log_notice, render_log
 from deployments.access.worker_interfaces import LogChunk
@@ -32,7 +32,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.remote import logs
 from workers.storage.site.attempts import LOG, fetch_stored_logs, has_log_copy, load_stored_attempts
 from workers.streams import stream_requests
-from workers.streams.log import files
+from workers.streams.log.excerpts import read_log_folder
 from workers.streams.log.reader import anchor_log_cursor, read_attempt_log
 from workers.streams.log.storage import (
     get_allocation_log_folder,
@@ -127,10 +127,12 @@ class AllocationLogs:
                 ends_at = min(ends_at, time.monotonic() + NUMBERS.stream_gather_s)
             for piece in batch:
                 if size and size + len(piece[2]) > most_bytes:
+                    if query.omit_redraws and (next_ns := piece[0] - piece[0] % MARK_NS) > cursor.last_ns:
+                        cursor.anchor(next_ns, 0, 0)  # its count of bytes would lack the omitted ones
                     return LogChunk(pieces, end=False)
                 pieces.append(piece)
                 size += len(piece[2])
-                cursor.advance(piece)
+                cursor.advance(piece, within_lines=query.omit_redraws)
         return LogChunk(pieces, end=not stopped())
 
     def attempts(self, allocation_id: str) -> list[int]:
@@ -365,13 +367,7 @@ class AttemptLog:
 
     def read_stored(self, query: LogQuery) -> Iterator[list[LogPiece]]:
         """Yield the log that was stored when the attempt ended."""
-        return files.read_log_files(
-            get_attempt_folder(self.allocation, self.number),
-            query.stream,
-            tail=query.tail,
-            since_ns=query.since_ns,
-            until_ns=query.until_ns,
-        )
+        return read_log_folder(get_attempt_folder(self.allocation, self.number), query)
 
     def is_running(self) -> bool:
         """Say whether the attempt has not ended, by reading its row again."""

@@ -18,6 +18,7 @@ from deployments.lifecycle.allocation.services.checkpoints import (
 )
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import BidRequest, Part, ResultsCopy
+from deployments.monitoring.progress.selectors import load_job_progress
 from deployments.operations.move import offline_jobs
 from deployments.operations.move.services import move_deployment, plan_move
 from deployments.placement.bids.services.rounds import list_excluded_sites
@@ -392,3 +393,21 @@ def test_move_after_needs_results_and_no_volumes(fields, problem):
     )
     with pytest.raises(Refusal, match=problem):
         factories.parse_or_refuse(factories.make_ensemble({"one": job}))
+
+
+def test_reported_progress_bar_stays_without_its_rate_while_the_job_is_evicted(here, there):
+    deployment = run_job(here, there)
+    bar = {"at": "2026-01-01T00:00:00Z", "done": 4, "total": 10, "rate_per_s": 2, "later_field": 1}
+    report(there, deployment, execution_id="first", progress_bar=bar)
+    assert load_job_progress(here.root, [deployment])[deployment.pk].words == "4 of 10 · 2 it/s"
+    assert load_job_progress(here.person, [deployment]) == {}
+    report(there, deployment, **EVICTED)
+    assert load_job_progress(here.root, [deployment])[deployment.pk].words == "4 of 10"
+
+
+def test_owner_without_the_capability_to_read_logs_sees_no_progress(here, there):
+    deployment = run_job(here, there)
+    report(there, deployment, execution_id="first", progress_bar={"at": "2026-01-01T00:00:00Z", "done": 4})
+    assert load_job_progress(deployment.owner, [deployment])
+    deployment.owner = factories.make_owner("without-rights")
+    assert load_job_progress(deployment.owner, [deployment]) == {}

@@ -57,6 +57,16 @@ def text(row: Allocation, **query: Any) -> bytes:
 WHOLE = b"".join(line for _, _, line in LINES)
 
 
+def test_page_gets_the_log_of_a_site_that_cannot_omit_redraws(row: Allocation, there: LogProvider) -> None:
+    def refuse_new_field(envelope: Any) -> Any:
+        if "OmitRedraws" in envelope.payload():
+            raise Refusal("invalid_request", "OmitRedraws is not a known field")
+        return there.heard(envelope)
+
+    there.answer = refuse_new_field
+    assert text(row, omit_redraws=True) == WHOLE
+
+
 def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, there: LogProvider) -> None:
     assert text(row) == WHOLE
     assert [what for what, _ in there.asked] == ["logs"] * 4

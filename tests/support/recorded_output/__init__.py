@@ -1,0 +1,7 @@
+"""What real programs wrote to a pipe: tqdm 4.70 and Lightning 2.6."""
+
+from pathlib import Path
+
+
+def read_recorded_output(name: str) -> bytes:
+    return Path(__file__).with_name(f"{name}.bin").read_bytes()

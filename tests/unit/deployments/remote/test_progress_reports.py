@@ -1,0 +1,34 @@
+"""The progress bar of a job travels from its provider to its orchestrator in the regular reports."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.monitoring.progress.rules import ProgressBar
+from deployments.monitoring.progress.services import store_progress_bar
+from deployments.remote.services.reports import find_due_job_report
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+
+pytestmark = pytest.mark.django_db
+BAR = ProgressBar(at=datetime(2026, 1, 1, tzinfo=UTC), description="Epoch 3", done=4, total=10, percent=40)
+
+
+def test_new_bar_waits_for_the_next_regular_report(node, other) -> None:
+    guest = FakeOrchestrator(other, node, factories.make_ensemble({"main": factories.make_allocation()}))
+    guest.hold("main")
+    guest.wish("run", "main").send()
+    factories.started(guest.row("main"))
+    deployment_advance(guest.key)
+    assert guest.report()["main", 1].progress_bar is None
+    store_progress_bar(guest.row("main"), BAR)
+    now = timezone.now()
+    assert find_due_job_report(guest.key, now) is None
+    report = find_due_job_report(guest.key, now + timedelta(seconds=NUMBERS.job_report_s))
+    assert report is not None
+    assert [instance.progress_bar for instance in report.state.parse_instance_reports()] == [BAR]
