@@ -53,7 +53,8 @@ class JobResults:
         if (document := cache.get(key)) is not None:
             return LISTING.validate_python(document)
         listing = list_result_files(self.places, self.inspect_path)
-        cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
+        if self.places:  # an ended job has none until its results arrive, which may be at any moment
+            cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
 
     def find_folder(self) -> str:

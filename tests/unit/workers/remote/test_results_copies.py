@@ -412,6 +412,17 @@ def test_newest_results_are_listed_from_the_copy_while_the_job_cannot_be_read(jo
     assert (summary.is_from_copy, summary.copy.taken_at) == (True, ResultsCopy.objects.get().taken_at)
 
 
+def test_final_results_are_listed_as_soon_as_they_have_arrived(job):
+    Allocation.objects.update(status="completed", ended_at=timezone.now())
+    assert summarize(job).files == ()
+    (archive := get_attempt_folder(job.row, 1) / RESULTS).parent.mkdir(parents=True)
+    with tarfile.open(archive, "w") as tar:
+        tar.add(job.out, "work/out")
+    record_results(job.row, AttemptResults(size=len(WEIGHTS), places=("/work/out",)))
+    summary = summarize(job)
+    assert ([file.name for file in summary.files], summary.copy) == (["out/weights"], None)
+
+
 def test_summary_says_why_there_is_no_copy_and_does_not_ask_an_offline_machine(job, here):
     task = factories.make_allocation(
         results=["out"], executor="docker", execution={"type": "docker", "image": "x"}
