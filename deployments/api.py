@@ -9,6 +9,7 @@ from typing import Any, ClassVar, TypedDict
 
 from django.db.models import F, Q, QuerySet
 from django.http import HttpResponseBase
+from django.utils import timezone
 from django.utils.functional import cached_property
 from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_field
 from rest_framework import serializers, viewsets
@@ -24,8 +25,11 @@ from deployments.access.open.selectors import Publication, group_publications
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.chain.rest import PredecessorNamesMixin
 from deployments.lifecycle.notice.last_seen import record_owner_view
+from deployments.lifecycle.version.selectors import format_job_command
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
+from deployments.monitoring.periods.api import JobPeriodsSerializer
+from deployments.monitoring.periods.selectors import load_job_periods
 from deployments.monitoring.progress.selectors import JobProgress, Progress, load_job_progress
 from deployments.operations.change.api import UpdateSerializer
 from deployments.operations.change.selectors import UPDATE, find_active_update
@@ -293,6 +297,9 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     source = serializers.CharField(read_only=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
     ensemble = serializers.JSONField(read_only=True, help_text="The parsed ensemble (V1).")
     manifest = serializers.SerializerMethodField()
+    command = serializers.SerializerMethodField(
+        help_text="A job's command, as typed in a shell. Empty for an image's own command and other deployments."
+    )
     machines_allowed = serializers.CharField(
         source="machines", read_only=True, help_text="Whose machines it may use: any, accepted or own."
     )
@@ -317,6 +324,10 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         """Return the update that is under way."""
         course = find_active_update(row)
         return UpdateSerializer(course).data if course else None
+
+    def get_command(self, row: Deployment) -> str:
+        """Return the command of a job."""
+        return format_job_command(row)
 
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
@@ -351,6 +362,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
             "warnings",
             "succession",
             "update",
+            "command",
             "source",
             "ensemble",
             "manifest",
@@ -388,6 +400,7 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
 
     capability: ClassVar = {
         "events": "/dms/node/deployment/info",
+        "periods": "/dms/node/deployment/info",
         "results": EXEC,
         "earlier_results": EXEC,
         "": "/dms/node/deployment/list",
@@ -530,6 +543,12 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
     def earlier_results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an earlier attempt as a tar archive."""
         return send_attempt_results(request, deployment_get(get_caller_identity(request), self.key, to=EXEC))
+
+    @extend_schema(responses=JobPeriodsSerializer)
+    @action(detail=True, url_path="job/periods", filterset_fields=(), search_fields=())
+    def periods(self, request: Request, pk: str = "") -> Response:
+        """Return where and when a job ran, and why it waited. Only a deployment of one task has periods."""
+        return Response(JobPeriodsSerializer(load_job_periods(self.get_object(), timezone.now())).data)
 
     @paginated_action(EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:

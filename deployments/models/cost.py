@@ -15,7 +15,7 @@ from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.contract import SignedContract, shorten_contract_did
-from deployments.billing.cost.rules.spans import OPEN, Span, from_epoch_second
+from deployments.billing.cost.rules.spans import OPEN, Span, SpanEnd, from_epoch_second
 from deployments.billing.cost.rules.statement import SignedStatement, StatementState
 
 
@@ -187,6 +187,13 @@ class Charge(Between):
             "When the machine booted, in seconds since 1970. A change of this time reveals that the clock "
             "was set."
         ),
+    )
+    end_reason = models.CharField(  # noqa: DJ001
+        max_length=8,
+        null=True,
+        blank=True,
+        choices=[(reason.value, reason.value) for reason in SpanEnd],
+        help_text="For interrupted work: whether the work was evicted or the machine went offline.",
     )
 
     class Meta:

@@ -36,12 +36,10 @@ Addresses = dict[
     Annotated[str, Field(pattern=TEXT, max_length=255)],
 ]
 _Second = Annotated[int, Field(ge=0, lt=2**40)]
-MeteredSpan = tuple[
-    Annotated[str, Field(max_length=300, pattern=TEXT)],
-    Annotated[int, Field(ge=0, lt=2**31)],
-    _Second,
-    _Second | None,
-]
+_SpanKey = Annotated[str, Field(max_length=300, pattern=TEXT)]
+_SpanNumber = Annotated[int, Field(ge=0, lt=2**31)]
+MeteredSpan = tuple[_SpanKey, _SpanNumber, _Second, _Second | None]
+ReportedSpanEnd = tuple[_SpanKey, _SpanNumber, Annotated[str, Field(max_length=40)]]
 ResponseT = TypeVar("ResponseT", bound=Message)
 
 
@@ -356,6 +354,12 @@ class JobState(Message):
         alias="Metered",
         max_length=2 * INSTANCES_MAX,
         description="The newest spans of the meter: NAME~ROUND, number, start, and end or null, in seconds since 1970.",
+    )
+    span_ends: list[ReportedSpanEnd] | None = Field(
+        None,
+        alias="SpanEnds",
+        max_length=2 * INSTANCES_MAX,
+        description="Why the newest interrupted spans have ended: NAME~ROUND, number, and evicted or offline.",
     )
 
     def parse_instance_reports(self) -> list[RemoteInstanceReport]:

@@ -87,6 +87,16 @@ class Job:
         """The newest progress bar in its output, if any, with `percent`, `done`, `total` and `remaining_s`."""
         return self.info.get("progress")
 
+    @property
+    def command(self) -> str:
+        """The command of a single task, as it is typed in a shell. Empty if the image's own command runs."""
+        return self._session.deployment(self.id).get("command", "")
+
+    def periods(self) -> answers.JobPeriods:
+        """Return where and when a single task ran, why it waited in between, and the sums of both."""
+        periods: answers.JobPeriods = self._session.get(f"/deployments/{self.id}/job/periods/")
+        return periods
+
     def refresh(self) -> Self:
         """Read the job again, and return it."""
         self._document = self._session.deployment(self.id)

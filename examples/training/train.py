@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 import torch
 from torch import nn
+from tqdm import tqdm
 
 STEPS = 20_000
 SAVE_EVERY = 100
@@ -110,22 +111,27 @@ def main() -> None:
     step, metrics = load_checkpoint(model, optimizer)
     print(f"starting at step {step} on {DEVICE}")
 
+    # The job's page shows this bar, and draws the columns of metrics.csv.
+    progress = tqdm(desc="Training", initial=step, total=STEPS, unit="step", mininterval=1)
     while step < STEPS:
         points, arms = make_batch(BATCH_SIZE)
         optimizer.zero_grad()
         nn.functional.cross_entropy(model(points), arms).backward()
         optimizer.step()
         step += 1
+        progress.update()
 
         if step % SAVE_EVERY == 0:
             loss, accuracy = evaluate(model, *validation_batch)
             metrics += f"{step},{loss:.4f},{accuracy:.4f}\n"
             save_checkpoint(model, optimizer, step, metrics)
-            print(f"step {step}: loss {loss:.4f}, accuracy {accuracy:.1%}")
+            progress.write(f"step {step}: loss {loss:.4f}, accuracy {accuracy:.1%}")
         if interrupted.is_set():
             save_checkpoint(model, optimizer, step, metrics)
+            progress.close()
             print(f"interrupted at step {step}")
             sys.exit(128 + signal.SIGTERM)
+    progress.close()
 
     with write_atomically(OUT / "model.pt") as file:
         torch.save(model.cpu().state_dict(), file)

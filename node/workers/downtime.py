@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Final
+from uuid import UUID
 
 from node.hosts.selectors import get_leader_node
 from node.machine.services.hardware import record_node_event
@@ -14,10 +16,34 @@ from node.workers.selectors import NODE_LOST_TIMEOUT
 DOWNTIME: Final = "downtime"
 
 
-def record_downtime(node: Node, since: datetime, now: datetime) -> None:
+@dataclass(frozen=True, slots=True)
+class Downtime:
+    """A gap between two heartbeats. Unless the worker `was_restarted`, its machine was suspended or out of reach."""
+
+    start: datetime
+    end: datetime
+    was_restarted: bool
+
+
+def record_downtime(node: Node, since: datetime, now: datetime, *, was_restarted: bool = True) -> None:
     """Put a gap between two heartbeats on the node's timeline."""
     seconds = (now - since).total_seconds()
-    record_node_event(node, DOWNTIME, MachineWasOffline(seconds), seconds=seconds)
+    record_node_event(
+        node, DOWNTIME, MachineWasOffline(seconds), seconds=seconds, was_restarted=was_restarted
+    )
+
+
+def list_downtimes(node_id: UUID, since: datetime, until: datetime) -> list[Downtime]:
+    """Return a node's gaps that end after `since`, in order. For a lost node, the last one lasts to `until`."""
+    gaps = NodeEvent.objects.filter(node=node_id, kind=DOWNTIME, at__gt=since).order_by("at")
+    downtimes = [
+        Downtime(at - timedelta(seconds=data["seconds"]), at, data.get("was_restarted", True))
+        for at, data in gaps.values_list("at", "data")
+    ]
+    lost = Node.objects.filter(pk=node_id, lost_at__isnull=False, last_seen_at__lt=until)
+    if last_seen_at := lost.values_list("last_seen_at", flat=True).first():
+        downtimes.append(Downtime(last_seen_at, until, was_restarted=False))
+    return downtimes
 
 
 def measure_downtime_s(since: datetime, now: datetime) -> float:

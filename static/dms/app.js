@@ -37,6 +37,8 @@ function span(seconds) {
 // A line needs two values. Samples may lack a figure, such as the power of some GPUs.
 window.dmsHasLine = (values) => values.filter((value) => value != null).length > 1;
 
+const DATE_AND_TIME = { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit" };
+
 function refreshTimes() {
   const now = Date.now();
   for (const element of document.querySelectorAll("time[datetime]")) {
@@ -46,7 +48,8 @@ function refreshTimes() {
     let text = ago(seconds);
     if (element.dataset.span !== undefined) text = span(seconds);
     if (element.dataset.clock !== undefined) {
-      text = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", timeZone: zone, hour12: false }).format(date);
+      const parts = element.dataset.clock === "date" ? DATE_AND_TIME : { timeStyle: "medium" };
+      text = new Intl.DateTimeFormat(undefined, { ...parts, timeZone: zone, hour12: false }).format(date);
     }
     if (element.textContent !== text) element.textContent = text;
     const title = exact(date);

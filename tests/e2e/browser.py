@@ -123,4 +123,9 @@ def wait_for_deployment_page(page: Page) -> str:
 
 def open_tab(page: Page, title: str) -> None:
     """Go to one of the tabs of the deployment on the page."""
-    page.locator("#deployment-head .tabs").get_by_role("link", name=title, exact=True).click()
+    tabs = page.locator("#deployment-head .tabs")
+    tabs.wait_for()
+    link = tabs.get_by_role("link", name=title, exact=True)
+    if not link.is_visible() and tabs.locator("summary").is_visible():
+        tabs.locator("summary").click()
+    link.click()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from uuid import UUID
@@ -129,3 +130,9 @@ def find_job_spec(deployment: Deployment) -> AllocationSpec | None:
     if ensemble is None or len(ensemble.allocations) != 1:
         return None
     return next(iter(ensemble.allocations.values()))
+
+
+def format_job_command(deployment: Deployment) -> str:
+    """Return the command of a job as it is typed in a shell. It is empty if the image's own command runs."""
+    spec = find_job_spec(deployment)
+    return shlex.join((*spec.workload.entrypoint, *spec.workload.cmd)) if spec else ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Final
@@ -9,6 +10,7 @@ from urllib.parse import urlencode
 
 from django.http import HttpRequest
 from django.urls import reverse
+from django.utils import timezone
 
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
@@ -19,8 +21,10 @@ from deployments.access.sharing.selectors import SharingParty, list_colleague_na
 from deployments.access.sharing.teams import list_permitted_teams
 from deployments.lifecycle.allocation.rules.results import starts_empty
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble
+from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble, format_job_command
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
+from deployments.monitoring.periods.rules.periods import JobPeriods
+from deployments.monitoring.periods.selectors import load_job_periods
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
 from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_permalink
@@ -51,6 +55,9 @@ PATHS: Final = {
 }
 # These tabs have no main action of their own, so the head's next step is the primary one there.
 QUIET_TABS: Final = ("overview", "logs", "usage", "details")
+# The other tabs of a job are in the menu More.
+JOB_TABS: Final = ("overview", "logs", "terminal", "files", "settings")
+PHONE_TAB_COUNT: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,12 +97,14 @@ class DeploymentRights:
 
 @dataclass(frozen=True, slots=True)
 class Tab:
-    """One tab."""
+    """One tab. It is in the menu More if it `is_in_menu`, and on a phone also if it `is_in_phone_menu`."""
 
     title: str
     icon: str
     address: str
     current: bool
+    is_in_menu: bool
+    is_in_phone_menu: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +166,23 @@ class DeploymentHeader:
         """Whether the deployment is a single task."""
         return find_job_spec(self.deployment) is not None
 
+    @property
+    def command(self) -> str:
+        """The command of a job."""
+        return format_job_command(self.deployment)
+
+    @cached_property
+    def periods(self) -> JobPeriods:
+        """When a job ran and waited. Any other deployment has no periods."""
+        return load_job_periods(self.deployment, timezone.now())
+
+    @property
+    def gpu_models(self) -> str:
+        """The GPUs of a job, such as `2 × GeForce RTX 4070`."""
+        rows = self.page.allocations if self.is_job else ()
+        counts = Counter(gpu.model or "GPU" for row in rows if row.granted for gpu in row.resources.gpus)
+        return ", ".join(model if count == 1 else f"{count} × {model}" for model, count in counts.items())
+
     @cached_property
     def has_results(self) -> bool:
         """Whether the deployment is a job that names results."""
@@ -203,11 +229,24 @@ class DeploymentHeader:
             ("details", "list-details", "deployment-details", may.info),
         )
         current = "versions" if self.tab == "change" else self.tab
+        permitted = [(key, icon, route) for key, icon, route, shown in rows if shown]
+        in_bar = [key for key, *_ in permitted if key in JOB_TABS or not self.is_job]
         return [
-            Tab(key.capitalize(), icon, self.addresses.reverse_route(route), key == current)
-            for key, icon, route, shown in rows
-            if shown
+            Tab(
+                key.capitalize(),
+                icon,
+                self.addresses.reverse_route(route),
+                current=key == current,
+                is_in_menu=key not in in_bar,
+                is_in_phone_menu=key not in in_bar[:PHONE_TAB_COUNT],
+            )
+            for key, icon, route in permitted
         ]
+
+    @property
+    def menu_tabs(self) -> list[Tab]:
+        """The tabs that the menu More has on some screen."""
+        return [tab for tab in self.tabs if tab.is_in_phone_menu]
 
     @property
     def changeable(self) -> bool:

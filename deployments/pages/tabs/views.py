@@ -27,6 +27,7 @@ from deployments.lifecycle.allocation.views import STATS, load_usage_rows
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
+from deployments.monitoring.periods.rules.strips import build_strip_chart
 from deployments.monitoring.progress.selectors import load_job_progress
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.use.selectors import load_job_use
@@ -104,6 +105,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         cards=cards,
         use=use,
         progress=load_job_progress(head.identity, [deployment]).get(deployment.pk),
+        strip_chart=build_strip_chart(head.periods),
         pipeline=load_pipeline(head.identity, deployment.pk),
         followed=choose_followed_logs(page, cards),
         activity=list_recent_activity(page),

@@ -16,7 +16,11 @@ from django.utils import timezone
 
 from capabilities.rules.statements import PlainText, Statement
 from deployments.access.subnet.orchestrator import accept_site_subnet_reports
-from deployments.billing.cost.services.mirror import infer_legacy_spans, record_reported_spans
+from deployments.billing.cost.services.mirror import (
+    infer_legacy_spans,
+    record_reported_spans,
+    record_span_ends,
+)
 from deployments.lifecycle.allocation.rules.recovery import may_run_again
 from deployments.lifecycle.allocation.services.checkpoints import NOT_DUE, request_checkpoints
 from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
@@ -202,6 +206,8 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
         record_reported_spans(part, report.metered, now)
     elif changed and report.metered is None:
         infer_legacy_spans(part, now)
+    if report.span_ends:
+        record_span_ends(part, report.span_ends)
     if strays and not part.behind:
         # The site takes this generation for another one, as after a restored backup.
         part.generation += 1

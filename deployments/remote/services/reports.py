@@ -14,7 +14,7 @@ from django.db.models.functions import Greatest
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.provider import collect_router_reports
-from deployments.billing.cost.services.meter import list_spans_to_report
+from deployments.billing.cost.services.meter import list_span_ends_to_report, list_spans_to_report
 from deployments.lifecycle.nodes.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
 from deployments.monitoring.progress.rules import load_progress_bar
@@ -58,6 +58,8 @@ def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
     with_ports = {row.node for row in rows if row.ports and not job.whole}
     hosts = resolve_public_hosts(with_ports) if with_ports else {}
     ending = deployment.stopping and deployment.status not in states.TERMINAL
+    metered = None if job.whole else list_spans_to_report(deployment.pk, job.site, len(rows))
+    has_ended_spans = any(end is not None for *_, end in metered or ())
     state = JobState(
         ensemble_id=deployment.pk,
         epoch=job.epoch,
@@ -70,7 +72,8 @@ def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
         generation=None if job.whole else job.generation,
         allocations=[_build_instance_report(row, job, hosts.get(row.node_id, "")).document() for row in rows],
         network=collect_router_reports(deployment, job),
-        metered=None if job.whole else list_spans_to_report(deployment.pk, job.site, len(rows)),
+        metered=metered,
+        span_ends=(list_span_ends_to_report(deployment.pk) or None) if has_ended_spans else None,
     )
     return OutgoingJobReport(job, state)
 

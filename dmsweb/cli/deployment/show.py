@@ -15,6 +15,7 @@ from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.job_resources import print_job_results, print_job_use
 from dmsweb.cli.deployment.metrics import find_job_metrics, print_metrics
+from dmsweb.cli.deployment.periods import fetch_periods, print_periods
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
@@ -148,9 +149,12 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     )
     _add_job_resources(session, document)
     metrics = find_job_metrics(session, document, document["allocations"])
+    periods = fetch_periods(session, document)
 
     def render(out: Output) -> None:
         out.print_line(format_deployment_heading(document))
+        if command := document.get("command"):
+            out.print_line(f"command: {command}")
         if (update := document.get("update")) and update["previous"] != update["version"]:
             course = get_state_label(update["state"])
             out.print_line(f"update from version {update['previous']} to {update['version']}: {course}")
@@ -215,6 +219,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         print_job_use(out, document.get("use"))
         if metrics:
             print_metrics(out, metrics)
+        print_periods(out, periods)
         print_parts_table(out, document["shares"])
         out.print_table(
             build_table(
@@ -229,7 +234,8 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             )
         )
 
-    session.show({**document, "metrics": metrics} if metrics else document, render)
+    job_facts = {name: facts for name, facts in (("metrics", metrics), ("periods", periods)) if facts}
+    session.show({**document, **job_facts}, render)
 
 
 def fetch_full_deployment(

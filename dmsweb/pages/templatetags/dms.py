@@ -196,13 +196,14 @@ def moment(text: str) -> datetime:
 
 
 @register.simple_tag
-def clock(moment: datetime) -> SafeString:
+def clock(moment: datetime, with_date: bool = False) -> SafeString:
     """Write a time of day in UTC; the page's script changes it to the viewer's time zone."""
     return format_html(
-        '<time datetime="{}" title="{}" data-clock>{}</time>',
+        '<time datetime="{}" title="{}" data-clock="{}">{}</time>',
         moment.isoformat(),
         moment.strftime("%Y-%m-%d %H:%M:%S UTC"),
-        moment.strftime("%H:%M:%S"),
+        "date" if with_date else "",
+        moment.strftime("%d %b %H:%M" if with_date else "%H:%M:%S"),
     )
 
 

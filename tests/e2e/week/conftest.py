@@ -15,7 +15,7 @@ from tests.support.live.training import EXAMPLE, PACKAGES
 @pytest.fixture
 def undisturbed_run(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     """The example with the image's PyTorch, outside of any site. It writes the folder `out` in `tmp_path`."""
-    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": ""}
+    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": "", "TQDM_DISABLE": "1"}
     command = [sys.executable, "-B", EXAMPLE / "train.py"]
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.DEVNULL) as process:
         yield process

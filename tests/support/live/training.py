@@ -89,4 +89,4 @@ class Training:
 
 
 def find_saved_step(output: str) -> int:
-    return int(re.findall(r"^(?:interrupted at )?step (\d+)", output, re.M)[-1])
+    return int(re.findall(r"step (\d+)[:\n]", output)[-1])

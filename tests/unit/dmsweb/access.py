@@ -296,6 +296,7 @@ TEAM_V: api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/ api/v1/arrays/(?P<pk>[/]+(?:/[/]+)
 TEAM_D: POST:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/cancel/ POST:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/retry/
 TEAM_D: DELETE:api/v1/arrays/(?P<pk>[/]+(?:/[/]+)*)/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/
 TEAM_D: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/earlier/
+TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/job/periods/
 TEAM_V: api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_D: PATCH:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_D: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/pause/ POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/resume/
@@ -427,6 +428,7 @@ OWNER: PATCH:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/schedules/(?
 OWNER: POST:api/v1/schedules/(?P<pk>[/]+(?:/[/]+)*)/run/
 USE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/
 USE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/results/earlier/
+SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/job/periods/
 UNRELATED: /dms/node/deployment/schedule/set
 UNRELATED: /dms/node/deployment/array/new /dms/node/volume/create
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from capabilities.rules.refusal import Refusal
@@ -21,6 +22,13 @@ OPEN: Final = 2**53 - 1
 CLOCK_SKEW_MAX_S: Final = 60
 # Two readings of the clocks differ a little although nobody has set them.
 JITTER_S: Final = 0.5
+
+
+class SpanEnd(StrEnum):
+    """Why a span has ended although its work was to go on."""
+
+    EVICTED = "evicted"
+    OFFLINE = "offline"  # its machine was shut down or suspended
 
 
 class Span(NamedTuple):

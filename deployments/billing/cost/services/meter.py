@@ -26,6 +26,7 @@ from deployments.billing.cost.rules.spans import (
     OPEN,
     ClockReading,
     Span,
+    SpanEnd,
     compute_span_start,
     to_epoch_second,
 )
@@ -71,6 +72,7 @@ def start_metering(instance: Allocation, at: datetime, now: datetime) -> None:
     if last is not None and last.end == OPEN:
         if last.boot == clock.boot:
             return
+        last.end_reason = SpanEnd.OFFLINE
         _close_span(last, None, clock)
     floor = max(
         load_billed_until(deployment.site, now), last.end if last else to_epoch_second(instance.created_at)
@@ -82,10 +84,11 @@ def start_metering(instance: Allocation, at: datetime, now: datetime) -> None:
     store_charges([charge])
 
 
-def stop_metering(instance: Allocation, at: datetime | None) -> None:
+def stop_metering(instance: Allocation, at: datetime | None, reason: SpanEnd | None = None) -> None:
     """End the span of a job's instance at the time that its executor names; None if nobody knows that time."""
     for charge in _query_spans(instance.deployment_id).filter(allocation=instance.pk, end=OPEN):
         clock, last_beat = read_clock(), instance.node.last_seen_at
+        charge.end_reason = reason
         # After a resume, an end may come before the heartbeat that takes the suspend out.
         if at and last_beat and _was_suspended(charge, last_beat, at, clock):
             charge.end = max(charge.start, to_epoch_second(last_beat))
@@ -105,6 +108,7 @@ def exclude_suspend(node: Node, last_beat: datetime, now: datetime) -> None:
                 if _was_suspended(charge, last_beat, now, clock):
                     following = _continue_span(charge, load_billed_until(charge.site, now), now, clock)
                     charge.end = max(charge.start, to_epoch_second(last_beat))
+                    charge.end_reason = SpanEnd.OFFLINE
                     store_charges([charge, following])
 
 
@@ -157,6 +161,13 @@ def list_spans_to_report(
     rows = _query_spans(deployment_id).filter(site=site).order_by("-end", "key", "number")
     newest = rows.values_list("key", "number", "start", "end")[: instances + EXTRA_REPORTED_SPANS]
     return [(key, number, start, None if end == OPEN else end) for key, number, start, end in newest]
+
+
+def list_span_ends_to_report(deployment_id: str) -> list[tuple[str, int, str]]:
+    """Return why the newest interrupted spans of a job have ended, each as instance, number and reason."""
+    rows = _query_spans(deployment_id).exclude(end_reason=None).order_by("-end", "key", "number")
+    newest = rows.values_list("key", "number", "end_reason")[:EXTRA_REPORTED_SPANS]
+    return [(key, number, str(reason)) for key, number, reason in newest]
 
 
 def reconcile_meters(node: Node, now: datetime) -> None:

@@ -17,6 +17,7 @@ from deployments.billing.cost.rules.spans import (
     CLOCK_SKEW_MAX_S,
     OPEN,
     Span,
+    SpanEnd,
     clamp_reported_spans,
     to_epoch_second,
 )
@@ -71,6 +72,17 @@ def record_reported_spans(
         _store_changed_spans(
             part, (row for row in rows if format_charge_key(row) in changed_keys), reported_spans, stored, now
         )
+
+
+def record_span_ends(part: Part, reported: Iterable[tuple[str, int, str]]) -> None:
+    """Copy why spans have ended. A later release may know more reasons than this one."""
+    reasons = {(key, number): reason for key, number, reason in reported if reason in tuple(SpanEnd)}
+    unexplained = Charge.objects.filter(
+        subject=part.deployment_id, site=part.site, given=False, kind=ChargeKind.WORK, end_reason=None
+    )
+    for charge_id, key, number in unexplained.values_list("pk", "key", "number"):
+        if reason := reasons.get((key, number)):
+            Charge.objects.filter(pk=charge_id).update(end_reason=reason)
 
 
 def infer_legacy_spans(part: Part, now: datetime) -> None:

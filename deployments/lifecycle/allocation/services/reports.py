@@ -13,6 +13,7 @@ from django.db.models import Case, F, Value, When
 from django.utils import timezone
 
 from capabilities.rules.statements import Statement
+from deployments.billing.cost.rules.spans import SpanEnd
 from deployments.billing.cost.services.meter import start_metering, stop_metering
 from deployments.lifecycle.allocation.rules.assignments import (
     EndedReport,
@@ -260,8 +261,15 @@ def _record_end_and_try_restart(
         row, cause=verdict.cause, failed=has_failed, detail=ending.detail, now=now
     )
     if row.deployment.site and (not restarts or ending.cause in LATE_NOTICED_CAUSES):
-        stop_metering(row, ending.at or (None if ending.cause in LATE_NOTICED_CAUSES else now))
+        ended_at = ending.at or (None if ending.cause in LATE_NOTICED_CAUSES else now)
+        stop_metering(row, ended_at, _explain_span_end(row, ending.cause))
     return restarts
+
+
+def _explain_span_end(row: Allocation, cause: Cause) -> SpanEnd | None:
+    if row.interruption in states.EVICTIONS:
+        return SpanEnd.EVICTED
+    return SpanEnd.OFFLINE if cause in LATE_NOTICED_CAUSES else None
 
 
 def _judge_end(row: Allocation, ending: ExecutionEnd) -> EndVerdict:

@@ -45,7 +45,7 @@ def handle_node_heartbeat(node: Node, now: datetime, *, starting: bool = False) 
     if node.last_seen_at is not None and now - node.last_seen_at > NODE_LOST_TIMEOUT:
         if not starting:  # containers outlive a worker that is only stopped
             exclude_suspend(node, node.last_seen_at, now)
-        record_downtime(node, node.last_seen_at, now)
+        record_downtime(node, node.last_seen_at, now, was_restarted=starting)
     was_lost = record_heartbeat(node, now, starting=starting)
     node.last_seen_at = now
     if was_lost:

@@ -10,6 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
+from deployments.remote.services.reports import respond_with_job_report
 from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import record_results
@@ -159,3 +160,14 @@ def test_job_with_incomplete_results_is_not_resumed_from_older_ones(node, guest)
     give_back(node)
     assert deployment_advance(guest.key) == "Failed" and "the disk of the machine is full" in guest.job.reason
     assert guest.row("main").attempt == 1
+
+
+def test_report_says_why_each_interrupted_run_has_ended(node, guest):
+    run_job(guest)
+    evict(guest)
+    give_back(node)
+    factories.started(guest.row("main"))
+    end_attempt(guest, "engine_restarted")
+
+    report = respond_with_job_report(guest.key, timezone.now())
+    assert sorted(report.span_ends) == [("main~1", 0, "evicted"), ("main~1", 1, "offline")]

@@ -1,0 +1,1 @@
+"""Where and when a job ran, and why it waited in between."""

@@ -1,0 +1,40 @@
+"""The REST representation of a job's periods."""
+
+from __future__ import annotations
+
+from datetime import UTC
+
+from rest_framework import serializers
+
+from deployments.monitoring.periods.rules.periods import JobPeriods, Period, PeriodState
+
+
+class JobPeriodSerializer(serializers.Serializer[Period]):
+    """A time in which a job ran, or waited for one reason."""
+
+    state = serializers.CharField(help_text=f"One of {', '.join(PeriodState)}.")
+    label = serializers.CharField(source="state.label", help_text="The state as people read it.")  # type: ignore[assignment]
+    start = serializers.DateTimeField(default_timezone=UTC)
+    end = serializers.DateTimeField(default_timezone=UTC)
+    seconds = serializers.FloatField()
+    node = serializers.SerializerMethodField()
+    site_name = serializers.SerializerMethodField()
+
+    def get_node(self, period: Period) -> str:
+        """Return the machine on which the job ran, or had run last; empty before the first start."""
+        return period.machine.name if period.machine else ""
+
+    def get_site_name(self, period: Period) -> str:
+        """Return the name of the machine's site; empty for this site."""
+        return period.machine.site_name if period.machine else ""
+
+
+class JobPeriodsSerializer(serializers.Serializer[JobPeriods]):
+    """Where and when a job ran, and why it waited in between."""
+
+    started_at = serializers.DateTimeField(
+        allow_null=True, default_timezone=UTC, help_text="When the job first ran. Null before that."
+    )
+    running_s = serializers.FloatField(help_text="For how many seconds the job ran.")
+    waiting_s = serializers.FloatField(help_text="For how many seconds the job did not run.")
+    periods = JobPeriodSerializer(many=True, help_text="The oldest first.")

@@ -1,0 +1,138 @@
+"""Reads when a job ran: from its attempts on this site, and from the meter of each site that lends it a machine.
+
+A timeline cannot tell that. It lacks what a lent machine did while this site was off.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final
+from uuid import UUID
+
+from django.db.models.fields.json import KT
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.statements import load_statement
+from deployments.billing.cost.rules.amounts import ChargeKind
+from deployments.billing.cost.rules.spans import OPEN, SpanEnd, from_epoch_second
+from deployments.lifecycle.version.selectors import find_job_spec
+from deployments.models import AllocationAttempt, Charge, Deployment
+from deployments.monitoring.periods.rules.periods import (
+    JobPeriods,
+    Machine,
+    Period,
+    PeriodState,
+    ReasonChange,
+    build_periods,
+    cut_out,
+)
+from deployments.monitoring.periods.rules.timeline import (
+    MACHINE_OFF_CAUSES,
+    TimelineEvent,
+    iter_ended_local_runs,
+    iter_reason_changes,
+)
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
+from node.peers.selectors.names import SiteNames
+from node.workers.downtime import Downtime, list_downtimes
+
+_IRRELEVANT_KINDS: Final = (EventKind.BID, EventKind.COMMIT, EventKind.PROGRESS, EventKind.EXEC)
+_SPAN_END_REASONS: Final[Mapping[str, PeriodState]] = {
+    SpanEnd.EVICTED: PeriodState.EVICTED,
+    SpanEnd.OFFLINE: PeriodState.MACHINE_OFF,
+}
+
+
+@dataclass(slots=True)
+class _Records:
+    """The runs and the reasons to wait that one source knows."""
+
+    runs: list[Period] = field(default_factory=list)
+    changes: list[ReasonChange] = field(default_factory=list)
+
+
+def load_job_periods(deployment: Deployment, now: datetime) -> JobPeriods:
+    """Return the periods of a job, from its submission to its end or to now. Other deployments have none."""
+    if find_job_spec(deployment) is None:
+        return JobPeriods(())
+    until = max(deployment.completed_at or now, deployment.created_at)
+    events = _load_events(deployment)
+    local, lent = _load_local_records(deployment, until), _load_lent_records(deployment, until)
+    runs = [*_iter_pruned_runs(events, local.runs), *local.runs, *lent.runs]
+    changes = [change for event in events for change in iter_reason_changes(event)]
+    if deployment.reason_statement:  # a machine can go offline without a change of the status
+        changes += iter_reason_changes(TimelineEvent(until, deployment.reason_statement))
+    since = deployment.created_at
+    if runs and deployment.events.count() >= NUMBERS.deployment_events_max:
+        since = min(run.start for run in runs)  # earlier runs may be forgotten, and must not count as waiting
+    return build_periods(runs, [*changes, *local.changes, *lent.changes], since, until)
+
+
+def _load_events(deployment: Deployment) -> list[TimelineEvent]:
+    rows = deployment.events.exclude(kind__in=_IRRELEVANT_KINDS).order_by("at", "id")
+    return [
+        TimelineEvent(at, load_statement(code, fields, ""), cause, to if kind == EventKind.STATUS else None)
+        for at, kind, code, fields, cause, to in rows.values_list(
+            "at", "kind", "code", "fields", KT("data__cause"), KT("data__to")
+        )
+    ]
+
+
+def _load_local_records(deployment: Deployment, until: datetime) -> _Records:
+    attempts = AllocationAttempt.objects.filter(allocation__deployment=deployment)
+    by_node: dict[tuple[UUID, str], list[tuple[Period, str]]] = defaultdict(list)
+    for node_id, name, start, end, cause in attempts.values_list(
+        "allocation__node", "allocation__node__name", "started_at", "ended_at", "cause"
+    ):
+        if start:
+            by_node[node_id, name].append(
+                (Period(PeriodState.RUNNING, start, end or until, Machine(name)), cause)
+            )
+    records = _Records()
+    for (node_id, name), node_attempts in by_node.items():
+        downtimes = list_downtimes(node_id, deployment.created_at, until)
+        for run, cause in node_attempts:
+            records.runs += cut_out(run, _list_standstills(run, cause, downtimes))
+        for downtime in downtimes:
+            records.changes += (
+                ReasonChange(downtime.start, PeriodState.MACHINE_OFF, machines=(name,)),
+                ReasonChange(downtime.end, PeriodState.MACHINE_OFF, applies=False, machines=(name,)),
+            )
+    return records
+
+
+def _list_standstills(
+    run: Period, cause: str, downtimes: Sequence[Downtime]
+) -> list[tuple[datetime, datetime]]:
+    """Return when an attempt stood still. A container runs on while only the site's programs are stopped."""
+    overlapping = [
+        downtime for downtime in downtimes if downtime.end > run.start and downtime.start < run.end
+    ]
+    standstills = [(downtime.start, downtime.end) for downtime in overlapping if not downtime.was_restarted]
+    if overlapping and (cause in MACHINE_OFF_CAUSES or cause == Cause.GONE):
+        standstills.append((overlapping[-1].start, run.end))
+    return standstills
+
+
+def _load_lent_records(deployment: Deployment, until: datetime) -> _Records:
+    spans = Charge.objects.filter(subject=deployment.pk, given=False, kind=ChargeKind.WORK)
+    records, site_names = _Records(), SiteNames()
+    for site, name, start, end, end_reason in spans.values_list(
+        "site", "machine_name", "start", "end", "end_reason"
+    ):
+        ended_at = until if end == OPEN else from_epoch_second(end)
+        machine = Machine(name, site_names.name(site))
+        records.runs.append(Period(PeriodState.RUNNING, from_epoch_second(start), ended_at, machine))
+        if end_reason:
+            records.changes.append(ReasonChange(ended_at, _SPAN_END_REASONS[end_reason], machines=(name,)))
+    return records
+
+
+def _iter_pruned_runs(events: Iterable[TimelineEvent], kept_runs: Sequence[Period]) -> Iterator[Period]:
+    """Yield the runs whose attempts have been deleted as too old, but which the timeline still has."""
+    first_kept = min((run.start for run in kept_runs), default=None)
+    return (run for run in iter_ended_local_runs(events) if first_kept is None or run.end <= first_kept)

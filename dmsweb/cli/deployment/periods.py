@@ -1,0 +1,34 @@
+"""The part of `show` that says where a job ran, and why it waited."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.session import Session
+from dmsweb.client import answers
+from dmsweb.client.instances import format_machine_name
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from node.pages.rules.formats import format_time_span
+
+
+def fetch_periods(session: Session, deployment: answers.DeploymentDetail) -> answers.JobPeriods | None:
+    """Return the periods of a job. Other deployments have none, and neither has a site before release 0.6."""
+    periods: answers.JobPeriods | None = None
+    if deployment["only_tasks"]:
+        with suppress_missing_or_forbidden():
+            periods = session.get(f"/deployments/{deployment['id']}/job/periods/")
+    return periods
+
+
+def print_periods(out: Output, job: answers.JobPeriods | None) -> None:
+    """Print the time that a job has spent in each state on each machine. Print nothing before its first start."""
+    if not (job and job["started_at"]):
+        return
+    ran, waited = format_time_span(job["running_s"]), format_time_span(job["waiting_s"])
+    out.print_line(f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}")
+    totals: dict[tuple[str, str], float] = defaultdict(float)
+    for period in job["periods"]:
+        totals[format_machine_name(period), period["label"]] += period["seconds"]
+    rows = [[machine, label, format_time_span(seconds)] for (machine, label), seconds in totals.items()]
+    out.print_table(build_table(["where it ran", "what", "for"], sorted(rows, key=lambda row: row[0])))
