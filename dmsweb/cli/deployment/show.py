@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, NotRequired, cast
 
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.job_resources import print_job_results, print_job_use
-from dmsweb.cli.deployment.metrics import find_job_metrics, print_metrics
+from dmsweb.cli.deployment.metrics import print_metrics
 from dmsweb.cli.deployment.periods import fetch_periods, print_periods
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
+from dmsweb.client.metrics import fetch_metrics
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
         events: list[answers.Event]
         shares: list[answers.Share]
         results: NotRequired[answers.ResultsSummary]
+        metrics: NotRequired[answers.JobMetrics]
         use: NotRequired[answers.JobUse]
 
 
@@ -148,7 +152,6 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         session, resolve_deployment_name(session, deployment), replaced=replaced, standbys=True
     )
     _add_job_resources(session, document)
-    metrics = find_job_metrics(session, document, document["allocations"])
     periods = fetch_periods(session, document)
 
     def render(out: Output) -> None:
@@ -217,8 +220,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
         print_job_results(out, document.get("results"))
         print_job_use(out, document.get("use"))
-        if metrics:
-            print_metrics(out, metrics)
+        print_metrics(out, document.get("metrics"))
         print_periods(out, periods)
         print_parts_table(out, document["shares"])
         out.print_table(
@@ -234,8 +236,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             )
         )
 
-    job_facts = {name: facts for name, facts in (("metrics", metrics), ("periods", periods)) if facts}
-    session.show({**document, **job_facts}, render)
+    session.show({**document, "periods": periods} if periods else document, render)
 
 
 def fetch_full_deployment(
@@ -253,12 +254,14 @@ def fetch_full_deployment(
 
 
 def _add_job_resources(session: Session, document: FullDeployment) -> None:
-    """Add the `results` and the `use` of a job, as far as the site has them and the person may see them."""
+    """Add the `results`, `metrics` and `use` of a job, as far as the site has them and the person may see them."""
     instances = [row for row in document["allocations"] if row.get("current", True)]
     if [row["type"] for row in instances] != ["task"]:
         return
     with suppress_missing_or_forbidden():
         document["results"] = fetch_newest_results(session, instances[0]["id"])
+    with suppress(Refusal):  # `results` says why the files cannot be read
+        document["metrics"] = fetch_metrics(session, instances[0]["id"])
     with suppress_missing_or_forbidden():
         document["use"] = fetch_job_use(session, instances[0]["id"])
 
