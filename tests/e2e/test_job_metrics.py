@@ -15,7 +15,6 @@ from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
-SETTINGS = COPY_TIMERS | {"DMS_TLS": "self", "DMS_P2P": "off"}
 # It keeps its file open, as loggers do. It logs one more row for each file that the test creates.
 TRAINING = """
 mkdir -p out; exec 3>out/metrics.csv; echo 'step,train_loss,<img src=x>' >&3
@@ -29,7 +28,7 @@ until [ -e /tmp/finish ]; do date +%s >next; mv next out/time; sleep 0.5; done; 
 def sites():
     require("docker")
     require("assets")
-    with running_site(SETTINGS | {"DMS_SITE_NAME": "lender"}) as lender, running_site(SETTINGS) as site:
+    with running_site(COPY_TIMERS | {"DMS_SITE_NAME": "lender"}) as lender, running_site(COPY_TIMERS) as site:
         lender.cli("machines", "onboard")
         site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
         yield site, lender

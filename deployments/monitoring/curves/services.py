@@ -69,9 +69,7 @@ def load_job_metrics(results: JobResults) -> JobMetrics:
     if failure:
         notes.append(failure)
     if summaries and results.saved:
-        notes.append(
-            "The job's machine cannot be read at the moment, so these are from the copy on this site."
-        )
+        notes.append("These curves are from the copy on this site.")
     paths = {file.path for file in summaries}
     return JobMetrics(
         curves=curves,
