@@ -29,7 +29,7 @@ HANDSHAKE_FAILED, EMPTY_RESPONSE, CONNECTION_RESET = 35, 52, 56
 
 def blocks(machine, s3):
     """Return the page's blocks of commands, with what its reader fills in on this machine."""
-    text = (ROOT / "docs/guide/high-availability.md").read_text()
+    text = (ROOT / "docs/operating/high-availability-setup.md").read_text()
     filled = {
         "ADDRESS=10.0.0.1": f"ADDRESS={machine.address}",
         "10.0.0": NETWORK,
