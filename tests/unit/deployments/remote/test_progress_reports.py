@@ -15,7 +15,7 @@ from deployments.remote.services.reports import find_due_job_report
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 BAR = ProgressBar(at=datetime(2026, 1, 1, tzinfo=UTC), description="Epoch 3", done=4, total=10, percent=40)
 
 
