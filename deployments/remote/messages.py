@@ -86,7 +86,7 @@ class BidRequestMessage(Message):
     sample: dict[str, Any] | None = Field(
         None,
         alias="Sample",
-        description="The wave, if the request goes out by gossip: Wave, Above and Rate (docs/reference/networking.md).",
+        description="The wave, if the request is sent by gossip: Wave, Above and Rate (docs/development/protocols.md).",
     )
     predecessors: list[Annotated[str, Field(pattern=ID_PATTERN)]] = Field(
         default_factory=list,

@@ -9,7 +9,7 @@ from devtools.references.commands import commands_page
 from devtools.references.compose import compose_page
 from devtools.references.ensemble import ensemble_page
 from devtools.references.environment import environment_page
-from devtools.references.limits import limits_page
+from devtools.references.limits import internal_limits_page, limits_page
 from devtools.references.notices import notices_page
 from devtools.references.retention import retention_page
 from devtools.references.upgrade import upgrade_page
@@ -26,5 +26,6 @@ def references() -> dict[str, str]:
         "reference/notification-types.md": notices_page(),
         "operating/retention.md": retention_page(),
         "operating/upgrade-steps.md": upgrade_page(),
+        "development/internal-limits.md": internal_limits_page(),
         "ensemble.schema.json": json.dumps(ensemble_schema(), indent=2) + "\n",
     }

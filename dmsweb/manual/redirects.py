@@ -5,7 +5,7 @@ from __future__ import annotations
 REDIRECTS = {
     "across": "reference/remote-deployments",
     "admin-panel": "operating/admin-panel",
-    "affected-work": "reference/confirmations",
+    "affected-work": "reference/rest-api",
     "api": "reference/rest-api",
     "apps": "reference/apps",
     "architecture": "development/architecture",
@@ -86,6 +86,7 @@ REDIRECTS = {
     "python": "reference/python-api",
     "queue": "reference/queue",
     "retention": "operating/retention",
+    "reference/confirmations": "reference/rest-api",
     "routers": "reference/networking",
     "runtime": "development/runtime",
     "schedules": "reference/schedules",

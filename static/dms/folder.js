@@ -1,5 +1,5 @@
 // A folder that is dropped on the page "New deployment" travels with the ensemble: the site stores its files in parts
-// (docs/reference/files.md describes them), and the ensemble names them by the digest of the whole.
+// (docs/development/protocols.md describes them), and the ensemble names them by the digest of the whole.
 const PART_BYTES = 512 * 1024;
 const REQUEST_BYTES = 16 * 1024 * 1024;
 const REQUEST_PARTS = 2000;

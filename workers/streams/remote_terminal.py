@@ -1,6 +1,6 @@
 """A terminal of an allocation or a volume on another node or site. The rest of this site sees a usual `Terminal`.
 
-Both speak the terminal protocol (docs/reference/ssh.md): a node over a channel, and a site over a WebSocket.
+Both speak the terminal protocol (docs/development/protocols.md): a node over a channel, and a site over a WebSocket.
 The ticket for that is the answer to a signed message, and is valid once and for half a minute.
 """
 

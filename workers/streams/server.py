@@ -138,7 +138,7 @@ def _stream_chunks(channel: Channel, request: stream_requests.Chunks) -> Iterato
 
 
 def _carry_terminal(channel: Channel, terminal: Terminal, command: ExecCommand) -> None:
-    """Speak the protocol of terminals (docs/reference/ssh.md) until either side ends."""
+    """Speak the protocol of terminals (docs/development/protocols.md) until either side ends."""
     inputs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
     with closing(terminal):
         window = NUMBERS.files_window_bytes if command.files else NUMBERS.exec_window_bytes

@@ -32,7 +32,7 @@ class ExecOptions(Message):
     files: Act = Field(
         "",
         alias="Files",
-        description="Run nothing: work on files, and `Command` has a path. See docs/reference/files.md.",
+        description="Run nothing: work on files, and `Command` has a path. See docs/development/protocols.md.",
     )
 
     @field_validator("command")

@@ -1,4 +1,4 @@
-"""Limits on the expansion of people's files. docs/reference/numeric-limits.md lists each, and a refusal quotes it.
+"""Limits on the expansion of people's files. The manual lists each, and a refusal quotes it.
 
 A reader counts before it expands, so that a small text cannot cost much time or memory. The limits of a single
 document, which a site can change, are `ensemble_max_*` in `capabilities.config.numbers`.

@@ -1,4 +1,4 @@
-"""A command in an allocation, for a program with an event loop (docs/reference/ssh.md describes the messages)."""
+"""A command in an allocation, for a program with an event loop (see docs/development/protocols.md)."""
 
 from __future__ import annotations
 

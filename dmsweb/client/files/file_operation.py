@@ -1,4 +1,4 @@
-"""Work on files of an allocation or a volume, over the WebSocket of its ticket (see docs/reference/ssh.md)."""
+"""Work on files of an allocation or a volume, over the WebSocket of its ticket (see docs/development/protocols.md)."""
 
 from __future__ import annotations
 

@@ -22,9 +22,8 @@ from workers.executors.docker.rules.dockerfile import DockerfileError, list_requ
 
 MANUAL = {
     what: int(most.replace(",", ""))
-    for most, what in re.findall(
-        r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / "docs/reference/numeric-limits.md").read_text()
-    )
+    for page in ("docs/reference/numeric-limits.md", "docs/development/internal-limits.md")
+    for most, what in re.findall(r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / page).read_text())
 }
 DOCKER = {"type": "docker", "image": "x"}
 SIZES = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
