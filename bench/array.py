@@ -2,6 +2,10 @@
 
 Both offer one core, and a task asks for a twentieth of it, so both run twenty at once. `array-nomad` needs root, and
 the program `nomad` on PATH. DMS_BENCH_TASKS sets the count, and DMS_BENCH_FIGURES=array-list measures only that figure.
+
+`array-nomad` times `--array 1-500%20` of a task that prints a line, from the request to the last `die`. It takes 10 to
+20 minutes, and `bench.nomad` describes the conditions. `array-list` requests Home, two pages of the list and its REST
+resource: 111 ms beside 10,000 waiting tasks, and 108 ms beside 10.
 """
 
 from __future__ import annotations

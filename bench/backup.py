@@ -1,6 +1,9 @@
 """The backup of a volume of the host node, from the request to its end, beside bare restic on the same folder.
 
 Each round gives the volume new content, which both then store in a repository of their own.
+
+The node runs as root, and the repository is a folder. The figure is the median of three rounds, beside restic 0.14.
+`DMS_BENCH_BACKUP_MIB` sets the size.
 """
 
 from __future__ import annotations

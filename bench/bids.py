@@ -3,6 +3,14 @@
 The product's sampling (`deployments.placement.bids.rules.sampling`) over a modelled mesh. The floor is what is wanted;
 the worst of all requests counts. `bids-1-of-100`: only one provider in a hundred can do it. `bids-unsure`: the
 orchestrator takes them for twice or half as many as they are.
+
+    providers that can   assumed providers   mean answers   most   waves   enough bids: median   slowest
+    all                  10,000              8.5            20     1.1     0.27 s                0.87 s
+    1 in 100             10,000              14.6           34     4.6     2.59 s                3.82 s
+    all                  5,000 or 20,000     11.4           22     1.4     0.27 s                1.46 s
+
+Each row has 60 requests. `sample_first_factor` and `sample_growth_max` weigh answers against time. Six waves of 0.6 s
+reach all 10,000 providers, and fit in `bid_window_s`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ one engine of the bench's own, which takes root and dockerd. Everybody gets the 
 runs within its CPU limit already, so that a small one decides how long that takes; and a network in which names
 are resolved, one a deployment, which costs the engine as much again. What 50 containers take on the default bridge,
 where they do not find each other, is told beside it.
+
+    medians of three rounds   the site   the SDK   Swarm
+    one deployment            9.8 s      9.5 s     15.3 s
+    fifty deployments         12.8 s     11.1 s
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ neighbour are raised (`bench.hosts`).
 
 A delivery is late if it comes more than ARRIVE_S after the last message was sent. It is lost if it is still missing
 when no host has received anything for QUIET_S. DMS_BENCH_HOSTS sets another number than forty.
+
+No delivery is lost, but many are late: the forty hosts share one process, and would need about three cores.
 """
 
 from __future__ import annotations

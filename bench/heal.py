@@ -2,6 +2,8 @@
 
 The cut is at the dialling of each host and at its connections, in one process. Two minutes long, or as many seconds as
 DMS_BENCH_CUT_S says.
+
+The hosts need 7 s. The floor is the longest pause between two dials.
 """
 
 from __future__ import annotations

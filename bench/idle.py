@@ -3,6 +3,15 @@
 Each is onboarded and has a finished deployment. Both are watched at the same time: alone, and then each in a pool with
 another site of its release. `DMS_BENCH_WATCH_S` sets for how long, and `DMS_BENCH_FIGURES` chooses among
 `idle-memory`, `idle-alone` and `idle-pooled`.
+
+Memory is the PSS of all processes of one site, while the other is down. A site with a running service is not at rest,
+because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
+work, Celery's event loop and, in a pool, libp2p.
+
+    ratio to release 0.4   alone                 pooled
+    processor time         0.36, above the bar   0.49
+    disk writes            0.27                  0.43
+    memory                 0.84
 """
 
 from __future__ import annotations

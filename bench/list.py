@@ -2,6 +2,10 @@
 
 The floor is the same with 10 deployments, in the same run. Each request finds SQLite with nothing read so far: its
 connection is a new one. `queries` is how many queries the one that takes most of them makes; it must not grow.
+
+    the slowest way   10 deployments   10,000 deployments
+    REST API          24 ms            47 ms
+    admin             56 ms            69 ms
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Quiet windows and windows with attempts take turns, so that what else the machine does falls on both alike; pages are
 measured in one process, attempts come from another. In each window somebody who knows their password logs in, too.
+
+Home is opened eight times a second. During ten floods of 3 s, its 95th percentile grows from 42 ms to 51 ms, and all
+ten other people log in at their first try. A machine that is overloaded anyway misses the bar.
 """
 
 from __future__ import annotations

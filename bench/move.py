@@ -2,6 +2,8 @@
 
 The service rewrites 1 % of the files when it is told to stop, so none of these changes can travel before the pause. The
 figure counts all that the pass reads from both ends: content, lists of files, and hashes.
+
+The files number 16,000, and 1.07 % of the bytes travel in the pause.
 """
 
 from __future__ import annotations

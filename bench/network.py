@@ -1,6 +1,15 @@
 """The private network of a deployment beside bare WireGuard, and what network and firewall add to a start.
 
 The first of three sites places the work. The third one runs without the firewall.
+
+Both ways of TCP use the same program, and packets of 1280 bytes. Between containers, each packet also passes two
+bridges and the address translation on each machine. The figures are medians with Debian 13's wireguard-go first on
+PATH. Debian 12's handles each packet by itself: it is several times slower on both ways, with a ratio of 0.50 to 0.59.
+
+    figure                                    ours      floor
+    round trip of a datagram                  0.29 ms   0.20 ms with bare WireGuard
+    start of two containers on two machines   2.35 s    0.95 s with both on one other site
+    start of a guest's container              0.70 s    0.69 s without the firewall
 """
 
 from __future__ import annotations

@@ -2,6 +2,24 @@
 
 It needs root, and the program `nomad` on PATH. DMS_BENCH_FIGURES=nomad-list,nomad-exec measures only those figures.
 DMS_BENCH_CONTAINERS=10 takes ten containers in place of fifty.
+
+The figures are medians. A round begins when the containers and networks of the last one are removed. Remove unused
+networks before a run: their firewall rules stay in the engine, and only the site creates networks.
+
+Both get the same local image, command and reservations, and the same limit of 64 MiB. Eight clients send the requests.
+Both store their state on disk and keep the containers' logs. Where their defaults differ, each keeps its own:
+
+                    the site                                        Nomad
+    network         one for each deployment, with name resolution   the engine's default bridge for all
+    0.02 cores      a limit                                         a weight; a limit would slow Nomad's starts
+    first process   an init                                         the command
+    requests        need a token, and enter the audit log           no access control
+
+The site's network, init and processor limit make Docker itself about a tenth slower at stopping fifty containers. The
+site stops sixteen of one owner at a time, and meanwhile saves the logs of the stopped ones and removes them.
+
+`nomad-memory` is the PSS of all processes at rest. `nomad-list` and `nomad-exec` time the command lines from start to
+end, including any shim of the first `python3` on PATH. `./dms ps` takes 0.26 s, and `nomad job status` 0.05 s.
 """
 
 from __future__ import annotations

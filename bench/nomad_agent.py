@@ -2,6 +2,8 @@
 
 By default Nomad asks cloud metadata addresses, Consul and an update server. It therefore runs in a network namespace
 that has only loopback, and the threads that call its API enter that namespace.
+
+Its configuration also turns off those requests, and the removal of unused images and containers.
 """
 
 from __future__ import annotations

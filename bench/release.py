@@ -1,6 +1,16 @@
 """This checkout against an earlier release, in turns: one container, fifty deployments of one, short tasks, and memory.
 
 `--release` names it: a commit, a tag or a .tar.gz file. Both sites use the same packages and the same engine.
+
+A run takes five to twelve minutes, and the release installs its browser libraries with npm.
+
+    figure           measures                                                             ratio to release 0.4
+    release-one      median time from submitting one container to Running                 0.96
+    release-fifty    median time until fifty deployments of one container all run         1.03
+    release-task     processor time of all processes for one of fifty short tasks         0.96
+    release-memory   PSS of all processes 15 s after a start, with the other site down    see `bench.idle`
+
+Django takes half of a task's processor time to build queries, and no single call stands out.
 """
 
 from __future__ import annotations

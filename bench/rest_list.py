@@ -1,4 +1,8 @@
-"""One page of the REST list, with fifty tasks that have really run. The floor is the same request to a release."""
+"""One page of the REST list, with fifty tasks that have really run. The floor is the same request to a release.
+
+A request takes 45 ms, which is 0.71 of the time of release 0.4 and misses the bar. More than half of the time is in the
+serializer, and a third in reading the rows.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 The site is real. A simulated node has the rows of a worker node, and reports each start and each end at once. It runs
 nothing, so the time is that of the site. DMS_BENCH_FIGURES chooses `scale-workers` or `scale-long`. DMS_BENCH_TASKS
 sets the size of their arrays, and DMS_BENCH_NODES the number of nodes.
+
+It needs PostgreSQL's programs. `scale-workers` takes four minutes: it runs arrays of 400 tasks, twice with one worker
+and twice with two. `scale-long` takes 986 s, and a task costs the site 133 ms of processor time. The two cores are then
+98 % busy, because PostgreSQL and the simulated nodes share them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A repeated `ssh NAME.dms true` with the block of `ssh-config`, in turns with `docker exec` in the same container."""
+"""A repeated `ssh NAME.dms true` with the block of `ssh-config`, in turns with `docker exec` in the same container.
+
+The first command starts the shared connection, and takes 1.4 s.
+"""
 
 from __future__ import annotations
 

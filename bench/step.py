@@ -2,6 +2,10 @@
 
 `step-at-rest` finds nothing to do. `step-one-changed` starts one allocation that has ended again. Both count the
 processor time of `deployment_advance`, which reads the rows, decides, and writes.
+
+    step                    100 allocations   1,000 allocations
+    at rest                 5.8 ms            31 ms
+    after one has changed   20 ms             79 ms
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """20 deployments a second accepted, and 100 at once all Running, on the executor that runs nothing, over 5 sites.
 
 The floor is how often a second the same site answers the cheapest question of the same kind, one after the other.
+
+The site accepts 19.8 a second, and all 100 run 14 s after the last.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ what the first start of a service that mounts them takes longer than the second 
 `DMS_BENCH_FIGURES=transfer-dataset` measures only that kind.
 
 With `DMS_BENCH_TRANSPORT=iroh`, the sites are in two homes with a slow line between them, which rsync also uses.
+That needs root, and HTTPS is unreachable there. A dataset is then as fast as an upload.
+
+The receiver stores verified chunks first, and then writes the files from them. That second step takes about 40 % of its
+processor time. No process grows by more than 23 MiB on the loopback, or 5 MiB between homes.
 """
 
 from __future__ import annotations

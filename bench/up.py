@@ -2,6 +2,8 @@
 
 The floor is what nobody avoids here: one process that prepares and then one that serves, each loading Django and
 the site's applications.
+
+The site is ready after 3.5 s.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """`update`: one changed service of five beside Docker Compose, the gap where there must be one, and failed requests.
 
 Both get the same compose file, and take turns on the same engine. `docker-compose` on PATH is the peer.
+
+The times are medians of five rounds, beside Compose 5.5. Before the site stops the old container, it asks for bids,
+tries the image, and hands the names over. Compose stops the old container first. Failed requests are counted over ten
+updates, under 50 requests a second through the web address.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Each site is used through its own command line. `waiting-run` is a command that ends at once, and `waiting-quiet` one
 that is silent for ten seconds.
+
+The first costs 147 queries and misses its bar; about half of them create and delete the deployment. The second costs
+174. Both are medians of five runs.
 """
 
 from __future__ import annotations

@@ -14,4 +14,11 @@ trial           deploys a file and asks its ports
 go_cases        the compose files in the Go tests of compose-go
 config          compares our reading of files with the print of `docker-compose config`
 agree           counts the cases that agree
+
+PostgreSQL, MariaDB, Redis, nginx and memcached are real. Other programs have a stand-in. A trial deploys a copy of the
+project with the files of beside.toml. It prints whether all services are up, whether their ports answer, and what
+`deploy` listed as different.
+
+The first run needs root, debootstrap and some minutes. The site must be onboarded, and the command gives its owner the
+allowances and the ports from 80 that such files need. `--remove` removes the images.
 """

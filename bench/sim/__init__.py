@@ -1,7 +1,7 @@
 """`sim`: two simulated hours of 5,000 nodes and 1,000 ensembles; 1 % of the nodes die each minute, back after ten.
 
-This folder is a network of thousands of nodes in one process, in simulated time. What of it is the product's own code
-and what is modelled is said in bench/README.md.
+This folder is a network of thousands of nodes in one process, in simulated time. Each module says which part is the
+product's own code, and which is modelled.
 
     loop       the clock: events in order           links     delays, loss, partitions
     roster     ten thousand tables that share what they know alike
@@ -15,6 +15,10 @@ and what is modelled is said in bench/README.md.
     market     who bids and who wins, by the product's ledger and matching
     uptime     when each service ran, and in how many places
     hours      all of it, while machines die
+
+Sockets, processor time, the losses of libp2p and databases are not simulated. The median one-way delay is 40 ms, and
+one message in a hundred takes more than 160 ms. Membership and machine failures are separate simulations, because
+placing a node again uses leases and never membership. The same `--seed` gives the same run.
 """
 
 from __future__ import annotations

@@ -2,6 +2,17 @@
 
 The mesh itself (who passes a message to whom) is modelled: an accepted message goes to all neighbours but the one it
 came from. A signature is a word in the message; how often one is looked at is counted.
+
+Among 200 nodes, each flooder sends 1,000 messages a second to each of its 8 neighbours for 2.5 s, and forwards nothing.
+All honest messages arrive, and all neighbours ban every flooder. A forged or malformed message leads to a ban at its
+second occurrence.
+
+    flooders   messages   a revocation reaches all   signatures that a node verifies in a second
+    0                     0.13 s                     2
+    5          signed     0.17 s                     110
+    5          forged     0.14 s                     3
+    20         signed     0.14 s                     377
+    20         forged     0.16 s                     3
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A network cut in two and joined again, and one in which members die and come back all the time."""
+"""A network cut in two and joined again, and one in which members die and come back all the time.
+
+After a cut of 120 s between two halves of 6, 20 or 50 members, all know each other again within 1.0 s. `member_heal_s`
+decides that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Hours of a network in which machines die and come back: are services up, does none run twice, is all given back?"""
+"""Hours of a network in which machines die and come back: are services up, does none run twice, is all given back?
+
+Each service has one replica and `failure_recovery: redeploy`. The whole bench takes about 20 minutes. The uptime in
+README.md is that of `Plan(nodes=500, ensembles=100, hours=1)` with seed 1, which has 176 services. It is 99.72 % when
+half of the failures are cut links. In both cases no service runs twice, and no instance leaks.
+
+The lease and the time until a part counts as lost decide the result. The simulated sites read both as a real one does
+(`DMS_JOB_LEASE_S`, `DMS_PART_LOST_S`). A service would run twice if it counted as lost before its lease is over. A much
+shorter lease does not work: the restart of a site takes about 7 s, the newest report may be 5 s old, and retries are 2
+s apart. The orchestrator of a service needs a machine that stays up: a provider cannot tell a dead orchestrator from a
+cut link, so it ends the service with the lease.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Links between simulated nodes: how long a message takes, which are lost, who is cut off from whom."""
+"""Links between simulated nodes: how long a message takes, which are lost, who is cut off from whom.
+
+Delays are log-normal, and connections open on demand.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Thousands of sites of one machine each. Sampling, costs, matching and the ledger's sums are the product's."""
+"""Thousands of sites of one machine each. Sampling, costs, matching and the ledger's sums are the product's.
+
+Prices are random. Load, speed and kept promises are equal on all machines.
+"""
 
 from __future__ import annotations
 

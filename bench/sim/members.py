@@ -1,4 +1,7 @@
-"""Thousands of members, each the product's own `MembershipProtocol`, over simulated links."""
+"""Thousands of members, each the product's own `MembershipProtocol`, over simulated links.
+
+A false claim that a member is gone makes that member suspected at most. Its refutation needs half a second.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,10 @@
 """Somebody with many ids, who wants to be drawn more often: with ids that were there before, and with ones made for a
-request. Sampling and who is entitled are the product's own."""
+request. Sampling and who is entitled are the product's own.
+
+A new identity cannot bid for a request that is older than itself. An attacker with 30 % of all identities from the
+start gets 28 % of the bids. Sampling does not prevent that; capabilities and kept promises do. Providers that bid and
+then refuse are left out of the following rounds of that ensemble, and their next bids cost more.
+"""
 
 from __future__ import annotations
 

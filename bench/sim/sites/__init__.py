@@ -11,4 +11,7 @@ What the product does with a database, workers and sockets is modelled:
     provider      a job: the wanted part, and the reports
     volume        the volume of a deployment, and its copies in a move
     faults        machines that die, are cut off, and come back
+
+Durations are those of `capabilities.config.numbers`. A start takes 0.3 to 1.5 s. A stop takes up to 1 s, and one in ten
+takes the whole grace period.
 """
