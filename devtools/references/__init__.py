@@ -11,7 +11,7 @@ from devtools.references.ensemble import ensemble_page
 from devtools.references.environment import environment_page
 from devtools.references.limits import internal_limits_page, limits_page
 from devtools.references.notices import notices_page
-from devtools.references.retention import retention_page
+from devtools.references.retention import render_tables_page, retention_page
 from devtools.references.upgrade import upgrade_page
 
 
@@ -27,5 +27,6 @@ def references() -> dict[str, str]:
         "operating/retention.md": retention_page(),
         "operating/upgrade-steps.md": upgrade_page(),
         "development/internal-limits.md": internal_limits_page(),
+        "development/tables.md": render_tables_page(),
         "ensemble.schema.json": json.dumps(ensemble_schema(), indent=2) + "\n",
     }

@@ -33,26 +33,39 @@ table below. This example keeps deployments until you delete them, and the audit
 Logs, results, uploaded files and images have [their own retention periods](../reference/environment.md#data-retention).
 
 The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). An SQLite file reuses the freed space, but does
-not shrink. To shrink the file, stop the site and run SQLite's `VACUUM` on it."""
+not shrink. To shrink the file, stop the site and run SQLite's `VACUUM` on it.
+
+Accounts, secrets, volumes, statements and [other rows](../development/tables.md) have no retention period."""
+TABLES_INTRODUCTION = """\
+# Tables without a retention period
+
+Every table has a rule that keeps it from growing without limit. [Data retention](../operating/retention.md) lists the
+rows that expire, and this page lists the others."""
 NUMBER = re.compile(r"NUMBERS\.(\w+)")
 
 
 def retention_page() -> str:
-    """Return the page in Markdown."""
+    """Return the operators' page on the rows that expire, in Markdown."""
     rules = sorted(_rules(), key=lambda pair: pair[0].model)
     expiring = [
         (f"`{rule.model}`", rule.why, _kept(rule, source))
         for rule, source in rules
         if not isinstance(rule, CascadeRule | KeepForeverRule)
     ]
-    following = [
-        (f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in rules if isinstance(rule, CascadeRule)
-    ]
-    staying = [(f"`{rule.model}`", rule.why) for rule, _ in rules if isinstance(rule, KeepForeverRule)]
     return page(
         INTRODUCTION.format(deployment=amount("deployment_kept_s")),
         "## Rows that expire",
         table(("table", "rule", "default"), expiring),
+    )
+
+
+def render_tables_page() -> str:
+    """Return the developers' page on the rows without a retention period, in Markdown."""
+    rules = sorted((rule for rule, _ in _rules()), key=lambda rule: rule.model)
+    following = [(f"`{rule.model}`", f"`{rule.parent}`") for rule in rules if isinstance(rule, CascadeRule)]
+    staying = [(f"`{rule.model}`", rule.why) for rule in rules if isinstance(rule, KeepForeverRule)]
+    return page(
+        TABLES_INTRODUCTION,
         "## Rows that are deleted with their parent",
         table(("table", "parent"), following),
         "## Rows that do not expire",

@@ -11,8 +11,7 @@ INTRODUCTION = """\
 # Upgrade notes by release
 
 Some upgrades change how a site behaves, and need a step from you. Read the section of the release that you upgrade
-from, and the sections of all later releases. For example, an upgrade from 0.3 needs the sections for 0.3 and 0.4.
-[Upgrade](upgrade.md) describes the upgrade itself.
+from, and all sections above it. [Upgrade](upgrade.md) describes the upgrade itself.
 
 After the upgraded site has started, this command lists the steps that apply to it:
 

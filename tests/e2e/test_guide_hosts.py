@@ -1,4 +1,4 @@
-"""The guide's page on three hosts, typed on machines with systemd. A fourth has the bucket, and is a worker node."""
+"""The manual's page on three hosts, typed on machines with systemd. A fourth has the bucket, and is a worker node."""
 
 from __future__ import annotations
 

@@ -275,7 +275,7 @@ def _print_mutual_grants(
 ) -> None:
     _print_grants(out, f"what {they} may do here:", response["They"])
     _print_grants(out, f"what {we} may do there:", response["We"])
-    out.log(f"valid until {response['Until'][:16]}; neither site becomes a root of the other")
+    out.log(f"valid until {response['Until'][:16]}; neither site becomes an administrator of the other")
 
 
 def _print_grants(out: Output, title: str, grants: Iterable[answers.Given]) -> None:

@@ -48,7 +48,7 @@ from tests.support.rows import create_instance_row
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
-DOCS = Path(settings.BASE_DIR) / "docs/operating/retention.md"
+PAGES = ("docs/operating/retention.md", "docs/development/tables.md")
 
 
 def all_models() -> list[type[models.Model]]:
@@ -84,7 +84,7 @@ def test_retention_rules_name_only_existing_tables() -> None:
 
 
 def test_docs_describe_every_retention_rule() -> None:
-    text = DOCS.read_text()
+    text = "".join((Path(settings.BASE_DIR) / page).read_text() for page in PAGES)
     missing = [
         rule.model
         for rule in iter_retention_rules()
