@@ -112,7 +112,7 @@ def main() -> None:
     print(f"starting at step {step} on {DEVICE}")
 
     # The job's page shows this bar, and draws the columns of metrics.csv.
-    progress = tqdm(desc="Training", initial=step, total=STEPS, unit="step", mininterval=1)
+    progress = tqdm(desc="Training", initial=step, total=STEPS, mininterval=1, file=sys.stdout)
     while step < STEPS:
         points, arms = make_batch(BATCH_SIZE)
         optimizer.zero_grad()

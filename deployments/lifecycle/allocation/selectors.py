@@ -144,3 +144,12 @@ def list_unresponsive_hosts(allocations: Sequence[Allocation]) -> list[str]:
     )
     sites = map(SiteNames().name, parts.values_list("site", flat=True))
     return sorted({*sites, *(row.node.name for row in allocations if row.node.lost_at)})
+
+
+def list_gpu_models(allocation: Allocation) -> list[str]:
+    """Return the model of each GPU of an instance. Another site names them only in its samples."""
+    models = [gpu.model for gpu in allocation.resources.gpus] if allocation.granted else []
+    if models and allocation.node.site:
+        sampled = allocation.samples.order_by("-at").values_list("gpus", flat=True).first()
+        return [gpu.get("model", "") for gpu in sampled or ()] or models
+    return models

@@ -20,6 +20,7 @@ from deployments.access.open.visits import ensure_web_address
 from deployments.access.sharing.selectors import SharingParty, list_colleague_names, list_sharing_parties
 from deployments.access.sharing.teams import list_permitted_teams
 from deployments.lifecycle.allocation.rules.results import starts_empty
+from deployments.lifecycle.allocation.selectors import list_gpu_models
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble, format_job_command
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
@@ -176,11 +177,11 @@ class DeploymentHeader:
         """When a job ran and waited. Any other deployment has no periods."""
         return load_job_periods(self.deployment, timezone.now())
 
-    @property
+    @cached_property
     def gpu_models(self) -> str:
         """The GPUs of a job, such as `2 × GeForce RTX 4070`."""
         rows = self.page.allocations if self.is_job else ()
-        counts = Counter(gpu.model or "GPU" for row in rows if row.granted for gpu in row.resources.gpus)
+        counts = Counter(model or "GPU" for row in rows for model in list_gpu_models(row))
         return ", ".join(model if count == 1 else f"{count} × {model}" for model, count in counts.items())
 
     @cached_property

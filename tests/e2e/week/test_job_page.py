@@ -69,7 +69,8 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
 ) -> None:
     site, (lender,) = homes.laptop.site, homes.lenders
     card = install_card(lender, tmp_path)
-    with open_terminal(homes.laptop, EXAMPLE, *read_readme_command()) as terminal:
+    verb, *arguments = read_readme_command()
+    with open_terminal(homes.laptop, EXAMPLE, verb, "--name", "train", *arguments) as terminal:
         job_id = homes.wait_for_job()
         training = Training(homes, job_id, homes.wait_for_attempt(job_id))
         terminal.wait_for_output("accuracy")
