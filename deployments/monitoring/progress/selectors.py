@@ -66,11 +66,17 @@ def load_job_progress(identity: Identity, deployments: Iterable[Deployment]) -> 
     """Return the progress of those deployments that are jobs with a bar, by their id, with one query for all."""
     candidates = {deployment.pk: deployment for deployment in deployments if deployment.only_tasks}
     rows = Allocation.objects.filter(deployment__in=list(candidates), current=True).order_by()
-    tasks = list(rows.values_list("deployment_id", "progress_bar", "status", "node__lost_at"))
+    tasks = list(
+        rows.values_list(
+            "deployment_id", "progress_bar", "status", "node__lost_at", "deployment__waits_for_machine"
+        )
+    )
     task_counts = Counter(deployment_id for deployment_id, *_ in tasks)
     progress = {
-        deployment_id: JobProgress(bar, is_running=status == Allocation.Status.RUNNING and lost_at is None)
-        for deployment_id, document, status, lost_at in tasks
+        deployment_id: JobProgress(
+            bar, is_running=status == Allocation.Status.RUNNING and not (lost_at or waits)
+        )
+        for deployment_id, document, status, lost_at, waits in tasks
         if task_counts[deployment_id] == 1
         and (bar := load_progress_bar(document))
         and not describe_access_denial(identity, candidates[deployment_id], LOGS)

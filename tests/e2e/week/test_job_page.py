@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from dmsweb.client import Client
-from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN
 from tests.support.homes import TIMEOUT_S, Homes, open_terminal, pool_homes
 from tests.support.live.timers import SHORT_TIMERS
@@ -39,6 +39,11 @@ def expect_text(locator: Locator, pattern: str) -> None:
     expect(locator).to_contain_text(re.compile(pattern), timeout=LIVE_TIMEOUT_MS, use_inner_text=True)
 
 
+def list_console_errors(window: Visitor) -> list[str]:
+    """A test-bed serves plain HTTP, for which browsers ignore one header."""
+    return [error for error in window.complaints if "Cross-Origin-Opener-Policy" not in error]
+
+
 def read_start_time(page: Page) -> str | None:
     return page.locator("#deployment-head li", has_text="Started").locator("time").get_attribute("datetime")
 
@@ -60,7 +65,7 @@ def check_all_screens(browser: Browser, site: Site, login: str, job_id: str, len
     for width, theme in [(1440, "light"), (1440, "dark"), (390, "light"), (390, "dark")]:
         with open_window(browser, site, width=width, theme=theme, state=login) as window:
             expect_running_job(window.open(f"/deployments/{job_id}/"), lender_name)
-            assert (window.violations(), window.complaints) == ([], [])
+            assert (window.violations(), list_console_errors(window)) == ([], [])
             assert window.overflow() <= 0
 
 
@@ -94,6 +99,7 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
         with training.expect_resume():
             lender.shut_down()
             expect_text(periods, r"The machine was off: \d")
+            expect_text(find_card(page, "Training"), "as the program reported")
             expect_text(find_card(page, "Results"), "last saved files")
             with open_window(browser, site, state=login) as newcomer:
                 offline_page = newcomer.open(f"/deployments/{job_id}/")
@@ -111,7 +117,7 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
         with page.expect_download() as download:
             page.get_by_role("link", name="Download results").click()
         assert b"model.pt" in download.value.path().read_bytes()
-        assert window.complaints == []
+        assert list_console_errors(window) == []
 
     job = Client(home=site.home).get(job_id)
     states = [period["state"] for period in job.periods()["periods"] if period["state"] != "waiting"]
