@@ -349,7 +349,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_DEADLINES",
             "`original` uses "
-            "[the deadlines of NuNet DMS](remote-deployments.md#after-a-restart-of-the-orchestrator).",
+            "[the deadlines of NuNet DMS](../development/engine.md#after-a-restart-of-the-orchestrator).",
         ),
     ],
     "Connections between homes": [
