@@ -20,7 +20,7 @@ from tests.support.deployments.fake_provider import again, deliver_report, start
 from tests.support.deployments.offline_sites import switch_off
 
 __all__ = ["machine"]
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

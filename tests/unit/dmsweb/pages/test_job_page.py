@@ -14,6 +14,8 @@ from tests.support.deployments import factories
 from tests.support.web.deployments import end_deployment, start_deployment
 from tests.support.web.html import extract_main, extract_text
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def job(people):
