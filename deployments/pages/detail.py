@@ -18,7 +18,11 @@ from deployments.access.open.routes import resolve_service_name
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
 from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.lifecycle.version.selectors import find_readable_ensemble, load_sleep_timeout_s
+from deployments.lifecycle.version.selectors import (
+    find_readable_ensemble,
+    load_sleep_timeout_s,
+    load_version_allocations,
+)
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
 from deployments.pages.change.progress import (
     MoveProgress,
@@ -420,9 +424,15 @@ class DeploymentPage:
         more = "at least " if self.allocations_total > len(self.allocations) else ""
         kinds = Counter(kind for kind, _ in {(a.type, getattr(a, "copy_of", "") or a.name) for a in live})
         what = " and ".join(format_count(number, kind) for kind, number in sorted(kinds.items()))
+        wanted = load_version_allocations(self.deployment.version_id).values()
+        kept = (
+            "Logs, results and volumes are kept. Start continues with these results."
+            if any(allocation.resumes_from_results for allocation in wanted)
+            else "Logs and volumes are kept."
+        )
         return (
             f"Stops {more}{what} on {format_count(machines, 'machine')}"
-            f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. Logs and volumes are kept."
+            f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. {kept}"
             f"{' The site that has sent it is informed.' if self.job else ''}"
         )
 

@@ -62,6 +62,7 @@ def test_results_are_listed_and_downloaded_while_the_job_runs_and_after_its_end(
         card = page.get_by_role("region", name="Results")
         expect(card.get_by_role("link", name="All 3 files")).to_be_visible()
         expect(card).not_to_contain_text("Copy")
+        expect(card).to_contain_text("runs on this machine")
         with page.expect_download() as download:
             card.get_by_role("link", name=ODD_NAME).click()
         assert download.value.path().read_text() == "odd\n"

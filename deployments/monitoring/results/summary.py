@@ -9,6 +9,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.monitoring.results.copy_status import CopyStatus, load_copy_status
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.results.listing import ResultFile, ResultsListing
+from node.selectors import local_node
 
 NEWEST_FILES: Final = 5
 
@@ -21,6 +22,7 @@ class ResultsSummary:
     total: int
     is_complete: bool
     is_from_copy: bool
+    runs_here: bool
     problem: str
     copy: CopyStatus | None
 
@@ -38,6 +40,7 @@ def summarize_results(results: JobResults, limit: int = NEWEST_FILES) -> Results
         total=len(listing.files),
         is_complete=listing.is_complete,
         is_from_copy=results.saved is not None,
+        runs_here=allocation.status == allocation.Status.RUNNING and allocation.node_id == local_node().pk,
         problem=problem,
         copy=load_copy_status(allocation) if allocation.parsed_spec.results else None,
     )

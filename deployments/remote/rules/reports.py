@@ -123,7 +123,7 @@ class InstanceDocument(TypedDict, total=False):
     host: str
     in_way: list[str]
     gap: str
-    progress_bar: dict[str, Any]
+    progress_bar: ProgressBar
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

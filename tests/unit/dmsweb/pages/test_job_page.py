@@ -84,3 +84,10 @@ def test_service_has_neither_periods_nor_a_menu_of_tabs(people):
     assert client.get(f"/api/v1/deployments/{service.pk}/job/periods/").json()["periods"] == []
     assert "Where it ran" not in extract_main(people, service)
     assert not any(tab.is_in_menu for tab in client.get(f"/deployments/{service.pk}/").context["head"].tabs)
+
+
+def test_stop_dialog_of_a_job_with_results_says_that_start_continues_with_them(people):
+    execution = {"type": "docker", "image": "dms.local/base:1", "cmd": ["sh", "train.sh"]}
+    job = start_deployment(people, "task", executor="docker", execution=execution, results=["out"])
+
+    assert "Start continues with these results." in people.client("bob").get(f"/deployments/{job.pk}/").text
