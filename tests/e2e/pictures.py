@@ -1,7 +1,8 @@
-"""Makes the pictures of the README and the tours, from real sites on this machine.
+"""Makes the pictures of the guide, from real sites on this machine.
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
 
+The README's picture is the top of one that `week/test_job_page.py` saves in the folder DMS_PICTURES.
 The wheel contains them, so reduce new ones to 256 colours, for example with pngquant.
 """
 
@@ -9,16 +10,12 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
-from tests.support.gpus.machines import GAMING_PC, MACHINES
-from tests.support.gpus.simulation import Simulation
 from tests.support.home import HOME
 from tests.support.live.operations import remove_all_work
 from tests.support.require import ROOT
@@ -33,12 +30,6 @@ SETTINGS = {"DMS_P2P": "off", "DMS_ONBOARD_MIN_PERCENT": "1", "DMS_ALLOCATION_SA
 DESK = {"DMS_FIREWALL": "on", "DOCKER_HOST": "unix:///nonexistent/docker.sock"}
 COMMAND = "sh -c 'echo The results are on port 8080; echo 42 > index.html; httpd -f -v -p 8080'"
 
-# The pool of the README: each site's simulated GPUs, and the size of the task that runs there.
-POOL = {
-    "physics-lab": (MACHINES["two unlike cards"], "--gpu L40S --cpu 0.5 --ram 2GiB"),
-    "compute-centre": (MACHINES["eight-card server"], "--gpu A100:5 --cpu 0.5 --ram 6GiB"),
-    "gaming-pc": (GAMING_PC, "--gpu 4090:1 --cpu 0.75 --ram 4GiB"),
-}
 
 TRAINING = """\
 metadata: {name: training}
@@ -75,59 +66,6 @@ def main(folder: Path) -> None:
         lab.cli("deploy", "-f", "-", "--wait", stdin=TRAINING)
         wait_for(lambda: used(admin), timeout_s=30, what="a sample", every_s=1)
         keep(admin, folder, "usage")
-    with run_busy_pool() as lab, run_chromium() as browser, open_window(browser, lab) as admin:
-        log_in(admin)
-        photograph_pool(admin, folder)
-
-
-@contextmanager
-def run_busy_pool() -> Iterator[Site]:
-    """Run the sites of `POOL`, and yield the first, which has a task on each of them."""
-    with ExitStack() as stack:
-        drivers = Path(stack.enter_context(TemporaryDirectory()))
-        sites = []
-        for name, (machine, _) in POOL.items():
-            simulation = Simulation(drivers / name, machine)
-            simulation.write_library_cache()
-            sites.append(
-                stack.enter_context(
-                    running_site(SETTINGS | simulation.environment, start=False, migrated=True)
-                )
-            )
-            start_and_offer(sites[-1], name)
-        lab, *lenders = sites
-        for site in reversed(sites):
-            stack.callback(remove_all_work, site)
-        lenders[0].cli("capability", "--price", "1.20 EUR per GPU")
-        for lender in lenders:
-            lab.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
-        for _, size in POOL.values():
-            lab.cli("run", "--detach", "--yes", *size.split(), "dms.local/base:1", "sleep", "900")
-        wait_for(
-            lambda: {row["status"] for row in lab.read("/deployments/")["items"]} == {"Running"},
-            what="the tasks",
-            timeout_s=120,
-            every_s=2,
-        )
-        yield lab
-
-
-def start_and_offer(site: Site, name: str) -> None:
-    """Start a site, and offer its machine with its GPUs."""
-    site.up("--port", "0", "--name", name)
-    site.cli("machines", "onboard", "--cpu", "1.75", "--ram", "8", "--disk", "5")
-
-
-def photograph_pool(admin: Visitor, folder: Path) -> None:
-    """Save the page Machines, once the lenders have reported the tasks."""
-    wait_for(
-        lambda: admin.open("/nodes/?ask").get_by_text("3 of 8 free").count(),
-        what="the figures",
-        timeout_s=60,
-        every_s=2,
-    )
-    admin.page.set_viewport_size({"width": 1440, "height": 920})
-    keep(admin, folder, "pool-in-use")
 
 
 def used(admin: Visitor) -> bool:

@@ -67,6 +67,8 @@ def check_all_screens(browser: Browser, site: Site, login: str, job_id: str, len
             expect_running_job(window.open(f"/deployments/{job_id}/"), lender_name)
             assert (window.violations(), list_console_errors(window)) == ([], [])
             assert window.overflow() <= 0
+            if folder := os.environ.get("DMS_PICTURES"):
+                window.page.screenshot(path=Path(folder) / f"job-{width}-{theme}.png", full_page=True)
 
 
 def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender(
@@ -74,8 +76,7 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
 ) -> None:
     site, (lender,) = homes.laptop.site, homes.lenders
     card = install_card(lender, tmp_path)
-    verb, *arguments = read_readme_command()
-    with open_terminal(homes.laptop, EXAMPLE, verb, "--name", "train", *arguments) as terminal:
+    with open_terminal(homes.laptop, EXAMPLE, *read_readme_command()) as terminal:
         job_id = homes.wait_for_job()
         training = Training(homes, job_id, homes.wait_for_attempt(job_id))
         terminal.wait_for_output("accuracy")

@@ -8,9 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.guide import list_stale_lines
 from tests.support.homes import TIMEOUT_S, open_terminal, pool_homes_behind_routers
 from tests.support.live.timers import SHORT_TIMERS
-from tests.support.live.training import EXAMPLE, Training, copy_image, install_card, read_readme_command
+from tests.support.live.training import (
+    EXAMPLE,
+    Training,
+    copy_image,
+    install_card,
+    read_readme_command,
+    read_readme_output,
+)
 
 pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
 
@@ -33,6 +41,8 @@ def test_example_finishes_although_the_lender_shuts_down(
             terminal.wait_for_output(f"step {training.wait_for_checkpoint()}:")
             training.attempt.let_finish()
             assert terminal.process.wait(TIMEOUT_S) == 0
+            output = terminal.screen.read_text()
 
+    assert list_stale_lines(read_readme_output(), output) == []
     assert undisturbed_run.wait(TIMEOUT_S) == 0
     assert (project / "out/model.pt").read_bytes() == (tmp_path / "out/model.pt").read_bytes()

@@ -37,7 +37,15 @@ IMAGE = replace(
 
 
 def read_readme_command() -> list[str]:
-    return shlex.split(re.search(r"\./dms (run .* train\.py)$", (ROOT / "README.md").read_text(), re.M)[1])
+    """Return the README's `run` for a terminal in the project's folder, which may be a copy of the example."""
+    command = re.search(r"\./dms (run .*? train\.py)$", (ROOT / "README.md").read_text(), re.M | re.S)[1]
+    return shlex.split(command.replace("\\\n", "").replace("--upload examples/training", "--upload ."))
+
+
+def read_readme_output() -> str:
+    """Return the lines of that command's output that the README shows."""
+    shown = re.search(r"```text\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
+    return shown.replace("...\n", "")
 
 
 def copy_image(lender: Computer) -> None:
