@@ -350,7 +350,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
     people: Any, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     way = (await sync_to_async(lambda: Site(people).ways())())[name]
-    made, reached, left, answer = [], threading.Event(), threading.Event(), responses._build_stream_response
+    made, reached, left, answer = [], threading.Event(), threading.Event(), responses.build_stream_response
 
     def late(*arguments: Any) -> Any:
         made.append(answer(*arguments))  # this reference keeps the garbage collector from ending the session
@@ -358,7 +358,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
         left.wait(PATIENCE_S)
         return made[0]
 
-    monkeypatch.setattr(responses, "_build_stream_response", late)
+    monkeypatch.setattr(responses, "build_stream_response", late)
     connection = Connection(*way)
     assert await asyncio.to_thread(reached.wait, PATIENCE_S)
     asyncio.get_running_loop().call_later(0.2, left.set)
