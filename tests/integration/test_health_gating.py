@@ -102,7 +102,7 @@ def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: St
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=deployment.created_at)
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.FAILED, "Failed")
     deployment.refresh_from_db()
-    assert "here.db (not healthy: GET /health -> 404 after " in deployment.reason
+    assert "waited for db (not healthy: GET /health -> 404 after " in deployment.reason
     assert deployment.reasons[0]["check"] == "health"
 
 

@@ -1,4 +1,4 @@
-"""Tells the browser which paths of a folder its ignore file excludes, by the same rules as `run --upload`."""
+"""Tells the browser which paths of a folder its ignore file excludes, by the rules of the command line's upload."""
 
 from __future__ import annotations
 

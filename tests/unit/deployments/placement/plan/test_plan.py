@@ -23,7 +23,7 @@ from deployments.models import Allocation, Deployment
 from deployments.placement.plan.services import plan_placement
 from deployments.placement.quota.services import set_quota
 from deployments.rules import states
-from deployments.rules.reasons import REASON_FIELDS
+from deployments.rules.reasons import ReasonLine
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
@@ -116,7 +116,7 @@ def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
     assert not answer["would_queue"]
     assert {item["check"] for item in answer["reasons"]} == {"cpu", "ram", "ports", "executor", "location"}
     for reason in answer["reasons"]:
-        assert set(reason) == set(REASON_FIELDS)
+        assert set(reason) == set(ReasonLine.__annotations__)
         assert reason["subject"] == "here"
         assert reason["peer"] == node.name
         assert all(reason[name] for name in ("needed", "available", "hint")), reason
