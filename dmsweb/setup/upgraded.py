@@ -32,7 +32,7 @@ FIRST_MISSING_MIGRATION: Final = {
     "0.2": "0036_person_of_a_job",
     "0.3": "0068_release_0_4",
     "0.4": "0069_release_0_5",
-    "0.5": "0071_results_copies",
+    "0.5": "0071_release_0_6",
 }
 SUPPLIES: Final = (
     "DMS_OPEN_CONNECTIONS_MAX",

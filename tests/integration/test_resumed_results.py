@@ -105,7 +105,7 @@ def test_job_of_release_0_5_continues_after_the_upgrade(failed):
     for event in failed.events.filter(kind="results"):
         del event.data["attempt"], event.data["paths"]
         event.save()
-    migration = importlib.import_module("deployments.migrations.0073_fill_resume")
+    migration = importlib.import_module("deployments.migrations.0072_fill_resume")
     migration.fill_resume(apps, SimpleNamespace(connection=connection))
     assert read_output(start(failed, resume=True)) == "found epoch0"
 

@@ -111,7 +111,7 @@ def test_migrations_of_attribute_names_and_descriptions_run_no_sql() -> None:
     plan = [
         (migration, False)
         for (_, name), migration in loader.graph.nodes.items()
-        if name.endswith(("_plain_attribute_names", "_field_descriptions"))
+        if name.endswith("_plain_names")
     ]
     assert plan
     statements = [line for step in plan for line in loader.collect_sql([step]) if not line.startswith("--")]

@@ -113,7 +113,7 @@ def test_migration_marks_only_the_machine_invitations_of_hosts(host: Call) -> No
     ):
         Invitation.objects.filter(did=invited(host).holder).update(offers=offers, note=note)
 
-    migration = import_module("node.migrations.0044_invitation_admits_host")
+    migration = import_module("node.migrations.0042_mark_host_invitations")
     migration.mark_host_invitations(apps, connection.schema_editor())
 
     assert {row.note for row in Invitation.objects.filter(admits_host=True)} == {"host", "host two"}

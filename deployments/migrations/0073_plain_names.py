@@ -1,27 +1,130 @@
-"""Fields get plain labels, help texts and choices. This runs no SQL."""
-
-import datetime
-import django.db.models.deletion
-import django.utils.timezone
-import uuid
-from django.db import migrations, models
+"""Fields get plain names, labels and help texts. Their columns keep the old names, so this runs no SQL."""
 
 import capabilities.choice_field
+import datetime
 import deployments.models.clients
 import deployments.models.queue
 import deployments.rules.sharing
+import django.db.models.deletion
+import django.utils.timezone
 import node.logger.rules.spans
+import uuid
+from django.db import migrations, models
+
 from capabilities.columns import AlterDescriptions
 
 
 class Migration(migrations.Migration):
-    dependencies = [('deployments', '0077_reason_codes')]
+
+    dependencies = [
+        ('deployments', '0072_fill_resume'),
+    ]
 
     operations = [
-        migrations.AlterModelOptions(name='allocationsecrets', options={'verbose_name': 'allocation secrets', 'verbose_name_plural': 'allocation secrets'}),
-        migrations.AlterModelOptions(name='sleep', options={'verbose_name': 'sleep period'}),
-        migrations.AlterModelOptions(name='sshlogin', options={'verbose_name': 'SSH login'}),
-        migrations.AlterModelOptions(name='wait', options={'verbose_name': 'dependency', 'verbose_name_plural': 'dependencies', 'ordering': ['pk']}),
+        migrations.SeparateDatabaseAndState(
+            state_operations=[
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='in_way',
+                    new_name='blocked_by',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='gap',
+                    new_name='blocked_reason',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='must_leave',
+                    new_name='leave_reason',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='lasts_s',
+                    new_name='max_duration_s',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='open_before',
+                    new_name='predecessor_ports',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='desired_why',
+                    new_name='desired_reason',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='notes',
+                    new_name='warnings',
+                ),
+                migrations.RenameField(
+                    model_name='allocation',
+                    old_name='notices',
+                    new_name='timeline_lines',
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='blocked_by',
+                    field=models.JSONField(blank=True, db_column='in_way', default=list, help_text='The names of the allocations whose outdated instances must stop before this instance starts.'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='blocked_reason',
+                    field=models.CharField(blank=True, db_column='gap', help_text='Why the instances in "blocked by" must stop before this instance starts.', max_length=120),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='desired_reason',
+                    field=models.CharField(blank=True, db_column='desired_why', help_text='Why the instance was asked to stop or to restart.', max_length=120, verbose_name='reason for stop or restart'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='leave_reason',
+                    field=models.CharField(blank=True, db_column='must_leave', help_text='Why the instance must soon leave the node, such as a drain. Empty if the instance may stay.', max_length=160, verbose_name='reason to leave'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='max_duration_s',
+                    field=models.FloatField(blank=True, db_column='lasts_s', help_text='The longest time for which the instance can hold the reserved resources, in seconds. Empty if there is no known limit.', null=True, verbose_name='maximum duration'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='predecessor_ports',
+                    field=models.JSONField(blank=True, db_column='open_before', editable=False, help_text='During an update: the ports that the replaced instance had open, such as 80/tcp. The new instance is ready once these are open again.', null=True, verbose_name='ports of the predecessor'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='timeline_lines',
+                    field=models.TextField(blank=True, db_column='notices', help_text='The latest timeline messages about the instance, one per line, which are reported to the site that owns the deployment.'),
+                ),
+                migrations.AlterField(
+                    model_name='allocation',
+                    name='warnings',
+                    field=models.TextField(blank=True, db_column='notes', help_text='The settings that the node could not apply, such as a limit, with one sentence per line.'),
+                ),
+            ],
+        ),
+        migrations.AlterModelOptions(
+            name='allocationsecrets',
+            options={'verbose_name': 'allocation secrets', 'verbose_name_plural': 'allocation secrets'},
+        ),
+        migrations.AlterModelOptions(
+            name='job',
+            options={'verbose_name': 'hosted part'},
+        ),
+        migrations.AlterModelOptions(
+            name='sleep',
+            options={'verbose_name': 'sleep period'},
+        ),
+        migrations.AlterModelOptions(
+            name='sshlogin',
+            options={'verbose_name': 'SSH login'},
+        ),
+        migrations.AlterModelOptions(
+            name='wait',
+            options={'ordering': ['pk'], 'verbose_name': 'dependency', 'verbose_name_plural': 'dependencies'},
+        ),
         AlterDescriptions(
             {
                 'acceptedsite': {
@@ -32,18 +135,14 @@ class Migration(migrations.Migration):
                 'allocation': {
                     'attempt': models.PositiveIntegerField(default=0, help_text='The number of the current attempt. Each start or restart of the allocation is one attempt.'),
                     'awaited_to_end': models.BooleanField(default=False, help_text='Whether allocations that depend on this one start only after this one has completed.', verbose_name='dependents wait for completion'),
-                    'blocked_by': models.JSONField(blank=True, db_column='in_way', default=list, help_text='The names of the allocations whose outdated instances must stop before this instance starts.'),
-                    'blocked_reason': models.CharField(blank=True, db_column='gap', help_text='Why the instances in "blocked by" must stop before this instance starts.', max_length=120),
                     'checkpoint': models.CharField(blank=True, editable=False, help_text='The digest of the saved results with which this instance starts. After the instance has ended: the digest of the results for the successor.', max_length=64, null=True),
                     'checkpoint_due': models.BooleanField(blank=True, editable=False, help_text="Whether the instance's results still have to be saved as a checkpoint for the successor.", null=True),
-                    'checkpoint_problem': models.TextField(blank=True, editable=False, help_text='Why the results could not be saved as a checkpoint.', null=True),
                     'contract': models.ForeignKey(blank=True, editable=False, help_text='The contract between two sites under which the instance is billed, if any.', null=True, on_delete=django.db.models.deletion.PROTECT, related_name='instances', to='deployments.contract'),
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the instance was placed on the node.'),
                     'current': models.BooleanField(default=True, help_text="Whether this is the instance to which the allocation's ID refers, rather than a replaced or a future one."),
                     'deployment': models.ForeignKey(help_text='The deployment to which the allocation belongs.', on_delete=django.db.models.deletion.CASCADE, related_name='instances', related_query_name='allocations', to='deployments.deployment'),
                     'desired': models.CharField(choices=[('hold', 'hold'), ('standby', 'standby'), ('run', 'run'), ('stop', 'stop'), ('retire', 'retire')], default='run', help_text='Whether the instance should keep a reservation (hold), be prepared without starting (standby), run, stop until started again (stop), or stop for good (retire).', max_length=7, verbose_name='desired state'),
                     'desired_attempt': models.PositiveIntegerField(default=0, help_text='The number of the attempt that should run. A number above the current attempt requests a restart.'),
-                    'desired_reason': models.CharField(blank=True, db_column='desired_why', help_text='Why the instance was asked to stop or to restart.', max_length=120, verbose_name='reason for stop or restart'),
                     'detail': models.TextField(blank=True, help_text='A sentence that explains why the last attempt ended.', verbose_name='reason in words'),
                     'dns_name': models.CharField(help_text="The name under which the deployment's other allocations reach this allocation.", max_length=255, verbose_name='DNS name'),
                     'early_ends': models.PositiveIntegerField(default=0, editable=False, help_text='How often in a row the workload has exited before becoming ready, or soon after.', verbose_name='early exits'),
@@ -70,22 +169,17 @@ class Migration(migrations.Migration):
                     'image_check': models.JSONField(blank=True, help_text='The health check that is defined in the container image of the current attempt.', null=True, verbose_name='health check of the image'),
                     'interruption': models.CharField(blank=True, choices=[('evicted', 'Evicted'), ('group_evicted', 'Group Evicted'), ('site_offline', 'Site Offline')], editable=False, help_text="Why the last attempt was interrupted: the instance was evicted, another replica of the group was, or the owner's site was offline for too long.", max_length=16, null=True),
                     'leased': models.BooleanField(default=False, help_text="Whether the site that runs the instance stops the instance after losing contact with the owner's site, so that a replacement can start elsewhere.", verbose_name='stops without orchestrator'),
-                    'leave_reason': models.CharField(blank=True, db_column='must_leave', help_text='Why the instance must soon leave the node, such as a drain. Empty if the instance may stay.', max_length=160, verbose_name='reason to leave'),
                     'level': models.PositiveIntegerField(default=0, help_text="The allocation's depth in the depends_on graph. Allocations of lower levels start first.", verbose_name='start level'),
-                    'max_duration_s': models.FloatField(blank=True, db_column='lasts_s', help_text='The longest time for which the instance can hold the reserved resources, in seconds. Empty if there is no known limit.', null=True, verbose_name='maximum duration'),
                     'name': models.CharField(help_text='The name of the allocation in the ensemble file.', max_length=255),
                     'node': models.ForeignKey(help_text='The node on which the instance is placed.', on_delete=django.db.models.deletion.PROTECT, related_name='allocations', to='node.node'),
                     'owner': models.ForeignKey(help_text='The person who owns the deployment, or the other site for which the allocation runs.', on_delete=django.db.models.deletion.PROTECT, related_name='allocations', to='capabilities.identity'),
                     'ports': models.JSONField(blank=True, default=list, help_text='The published ports, each with the port on the node (public), the port in the container (private) and the protocol.'),
-                    'predecessor_ports': models.JSONField(blank=True, db_column='open_before', editable=False, help_text='During an update: the ports that the replaced instance had open, such as 80/tcp. The new instance is ready once these are open again.', null=True, verbose_name='ports of the predecessor'),
                     'prepared_at': models.DateTimeField(blank=True, editable=False, help_text='When the image, the files and the secrets of the instance were ready on the node.', null=True),
                     'priv_addr': models.CharField(blank=True, help_text="The IP address of the instance's container in the deployment's network.", max_length=64, verbose_name='private address'),
                     'progress': models.CharField(blank=True, help_text='The current step of a starting instance, such as "image 62 %".', max_length=120),
                     'reason': models.CharField(blank=True, help_text='A code for why the last attempt ended, such as exit_code or oom_killed.', max_length=40, verbose_name='reason code'),
                     'replaces': models.ForeignKey(blank=True, help_text='The earlier instance of the same allocation that this instance replaces.', null=True, on_delete=django.db.models.deletion.DO_NOTHING, related_name='+', to='deployments.allocation'),
                     'restart_at': models.DateTimeField(blank=True, editable=False, help_text='The earliest time at which the next attempt starts. Empty unless a restart is pending.', null=True, verbose_name='next restart at'),
-                    'results_since': models.PositiveIntegerField(blank=True, editable=False, help_text='The first attempt on this node with whose results a later attempt may continue.', null=True, verbose_name='first resumable attempt'),
-                    'resume': models.CharField(blank=True, choices=[('from_checkpoint', 'from_checkpoint'), ('on_node', 'on_node'), ('unattended', 'unattended')], editable=False, help_text="How a restarted job gets the earlier results back: from a checkpoint, also from the node's own disk (on_node), or also with an automatic restart after an eviction (unattended). Empty: every attempt starts without them.", max_length=16, null=True, verbose_name='resume mode'),
                     'rights': models.CharField(blank=True, choices=[('tight', 'tight'), ('default', 'default'), ('allowed', 'allowed')], default='', help_text="The container's Linux capabilities: default (Docker's set), allowed (Docker's set while the owner has an allowance), or tight (a reduced set). Empty means tight.", max_length=7, verbose_name='container rights'),
                     'round': models.PositiveIntegerField(default=0, help_text='The bidding round that placed this instance. Name and round together identify the instance on every site.', verbose_name='bidding round'),
                     'spare': models.BooleanField(default=False, help_text='Whether this is a standby instance, which only starts if the primary instance is lost.', verbose_name='standby'),
@@ -93,11 +187,9 @@ class Migration(migrations.Migration):
                     'started_at': models.DateTimeField(blank=True, help_text='When the current attempt started.', null=True),
                     'status': models.CharField(choices=[('pending', 'Pending'), ('running', 'Running'), ('stopped', 'Stopped'), ('failed', 'Failed'), ('completed', 'Completed'), ('terminated', 'Terminated'), ('standby', 'Standby')], default='pending', help_text='The state of the instance, as last reported by the node.', max_length=10),
                     'tariff': models.JSONField(blank=True, editable=False, help_text='The agreed price of an instance that runs for another site or on another site.', null=True),
-                    'timeline_lines': models.TextField(blank=True, db_column='notices', help_text='The latest timeline messages about the instance, one per line, which are reported to the site that owns the deployment.'),
                     'type': capabilities.choice_field.OpenChoiceField(choices=[('service', 'Service'), ('task', 'Task')], help_text='Whether the allocation keeps running (service) or runs once and exits (task).', max_length=8),
                     'up_at': models.DateTimeField(blank=True, editable=False, help_text='Since when the instance is ready: healthy, or without a health check, running for a short while. Empty before that.', null=True, verbose_name='up since'),
                     'version': models.ForeignKey(help_text='The version of the deployment from which this instance was created.', on_delete=django.db.models.deletion.DO_NOTHING, related_name='+', to='deployments.version'),
-                    'warnings': models.TextField(blank=True, db_column='notes', help_text='The settings that the node could not apply, such as a limit, with one sentence per line.'),
                 },
                 'allocationattempt': {
                     'allocation': models.ForeignKey(help_text='The allocation that was started.', on_delete=django.db.models.deletion.CASCADE, related_name='attempts', to='deployments.allocation'),
@@ -311,7 +403,6 @@ class Migration(migrations.Migration):
                     'demand': models.JSONField(blank=True, default=dict, editable=False, help_text='The resources of each allocation and the ports that the deployment needs, as used by the queue.', verbose_name='resource demand'),
                     'desired': models.CharField(choices=[('run', 'run'), ('stop', 'stop')], default='run', help_text='Whether the deployment should run or stop.', max_length=4, verbose_name='desired state'),
                     'failure': models.TextField(blank=True, help_text='Why the deployment will be marked as failed once all allocations have stopped.'),
-                    'first_checkpoints': models.JSONField(blank=True, editable=False, help_text="For an array's task whose previous machine was lost: by allocation, the digest of the results to continue with.", null=True, verbose_name='initial checkpoints'),
                     'has_subnet': models.BooleanField(default=False, editable=False, help_text='Whether the deployment has, or asks for, a private network that spans several machines.', verbose_name='has a private network'),
                     'id': models.CharField(help_text="The ID of the deployment: a SHA-256 hash of the node's peer ID and a UUID, in hexadecimal.", max_length=64, primary_key=True, serialize=False, verbose_name='ID'),
                     'machines': models.CharField(choices=[('any', 'any'), ('accepted', 'accepted'), ('own', 'own')], db_default='any', default='any', help_text="Whose machines the deployment may use: any site's (any), this site's and accepted sites' (accepted), or only this site's (own).", max_length=8, verbose_name='allowed machines'),
@@ -354,6 +445,7 @@ class Migration(migrations.Migration):
                     'deployment': models.ForeignKey(help_text='The deployment on whose timeline the event appears.', on_delete=django.db.models.deletion.CASCADE, related_name='events', to='deployments.deployment'),
                     'kind': models.CharField(help_text='The category of the event, such as status, bid, commit, allocation, progress or shutdown.', max_length=40),
                     'news': models.CharField(blank=True, choices=[('end', 'End'), ('crash', 'Crash'), ('update', 'Update'), ('turn', 'Turn'), ('gpu_failed', 'Gpu Failed'), ('evicted', 'Evicted'), ('displaced', 'Displaced'), ('limit', 'Limit')], editable=False, help_text='Why the event may deserve a notice to the owner, such as a crash. Empty for routine events.', max_length=12, null=True, verbose_name='notice trigger'),
+                    'text': models.TextField(help_text='The event as a sentence.'),
                     'untold': models.BooleanField(blank=True, editable=False, help_text='Whether a worker still has to decide on sending a notice about the event.', null=True, verbose_name='notice pending'),
                 },
                 'execsession': {
@@ -406,20 +498,20 @@ class Migration(migrations.Migration):
                     'version': models.PositiveIntegerField(blank=True, help_text='The number of the version that the call created, if any.', null=True),
                 },
                 'job': {
-                    'budget_s': models.FloatField(blank=True, help_text="For how many seconds the owner's budget pays for the job without contact to the orchestrator.", null=True, verbose_name='budgeted time'),
-                    'committed_until': models.DateTimeField(blank=True, help_text='When the reserved resources are released, unless the orchestrator has started the job.', null=True, verbose_name='reserved until'),
-                    'confirmed_at': models.DateTimeField(default=django.utils.timezone.now, help_text='When the orchestrator last confirmed that the job is still wanted.'),
+                    'budget_s': models.FloatField(blank=True, help_text="For how many seconds the owner's budget pays for the part without contact to the orchestrator.", null=True, verbose_name='budgeted time'),
+                    'committed_until': models.DateTimeField(blank=True, help_text='When the reserved resources are released, unless the orchestrator has started the part.', null=True, verbose_name='reserved until'),
+                    'confirmed_at': models.DateTimeField(default=django.utils.timezone.now, help_text='When the orchestrator last confirmed that the part is still wanted.'),
                     'deployment': models.OneToOneField(help_text='The local deployment that runs the work for the other site.', on_delete=django.db.models.deletion.CASCADE, primary_key=True, related_name='job', serialize=False, to='deployments.deployment'),
-                    'digest': models.CharField(blank=True, help_text="The hash of the job's state as the orchestrator last received that state.", max_length=64, verbose_name='reported state digest'),
-                    'epoch': models.PositiveIntegerField(help_text="The orchestrator's bidding round in which the job began. Messages about older rounds are ignored.", verbose_name='bidding round'),
+                    'digest': models.CharField(blank=True, help_text="The hash of the part's state as the orchestrator last received that state.", max_length=64, verbose_name='reported state digest'),
+                    'epoch': models.PositiveIntegerField(help_text="The orchestrator's bidding round in which the part began. Messages about older rounds are ignored.", verbose_name='bidding round'),
                     'generation': models.BigIntegerField(default=0, help_text="The number of the latest desired state that the orchestrator has sent. 0 if the orchestrator's release sends none."),
-                    'lapsed': models.BooleanField(default=False, help_text='Whether the job was ended because the lease expired.', verbose_name='lease expired'),
-                    'lease_s': models.FloatField(default=0.0, help_text="After how many seconds without contact to the orchestrator the job's leased instances are stopped. 0: never.", verbose_name='lease'),
+                    'lapsed': models.BooleanField(default=False, help_text='Whether the part was ended because the lease expired.', verbose_name='lease expired'),
+                    'lease_s': models.FloatField(default=0.0, help_text="After how many seconds without contact to the orchestrator the part's leased instances are stopped. 0: never.", verbose_name='lease'),
                     'next_at': models.DateTimeField(db_index=True, default=django.utils.timezone.now, help_text='When this site next reports to the orchestrator.', verbose_name='next report at'),
-                    'offline_limit_s': models.FloatField(blank=True, help_text='After how many seconds without contact to the orchestrator the job is paused. Empty for releases before 0.5.', null=True, verbose_name='offline limit'),
-                    'over': models.BooleanField(default=False, help_text='Whether the orchestrator knows that the job has ended.', verbose_name='end reported'),
+                    'offline_limit_s': models.FloatField(blank=True, help_text='After how many seconds without contact to the orchestrator the part is paused. Empty for releases before 0.5.', null=True, verbose_name='offline limit'),
+                    'over': models.BooleanField(default=False, help_text='Whether the orchestrator knows that the part has ended.', verbose_name='end reported'),
                     'person_name': models.CharField(blank=True, default='', help_text='The name of the person who owns the work, if the other site shares names.', max_length=200, verbose_name="person's name"),
-                    'plan_fault': models.CharField(blank=True, help_text="Why this site refused the plan of the job's private network.", max_length=500, verbose_name='network plan error'),
+                    'plan_fault': models.CharField(blank=True, help_text="Why this site refused the plan of the part's private network.", max_length=500, verbose_name='network plan error'),
                     'sequence': models.BigIntegerField(default=0, help_text='The number of the newest report to the orchestrator.', verbose_name='last report number'),
                     'site': models.CharField(help_text='The DID of the site that owns the deployment (the orchestrator).', max_length=160),
                     'tries': models.PositiveIntegerField(default=0, help_text='How many reports in a row the orchestrator has not answered.', verbose_name='failed reports'),
@@ -487,13 +579,6 @@ class Migration(migrations.Migration):
                     'running_time_s': models.BigIntegerField(blank=True, help_text='The longest time that one deployment may run, in seconds. Empty: the default; -1: unlimited.', null=True, verbose_name='running time'),
                     'updated_at': models.DateTimeField(auto_now=True, help_text='When the quota was last changed.'),
                 },
-                'resultscopy': {
-                    'allocation': models.ForeignKey(help_text='The allocation whose results were copied.', on_delete=django.db.models.deletion.CASCADE, related_name='results_copies', to='deployments.allocation'),
-                    'attempt': models.PositiveIntegerField(help_text='The number of the attempt from which the copy was taken.'),
-                    'digest': models.CharField(help_text='The digest of the archive that contains the copied files.', max_length=64),
-                    'places': models.JSONField(default=list, help_text='The absolute path in the container for each entry under "results" in the ensemble file.', verbose_name='container paths'),
-                    'size_bytes': models.BigIntegerField(help_text='The total size of the copied files, in bytes.', verbose_name='size'),
-                },
                 'router': {
                     'deployment': models.ForeignKey(help_text='The deployment in whose private network the node takes part.', on_delete=django.db.models.deletion.CASCADE, related_name='routers', to='deployments.deployment'),
                     'node': models.ForeignKey(help_text='The node that runs the router.', on_delete=django.db.models.deletion.CASCADE, related_name='routers', to='node.node'),
@@ -514,7 +599,6 @@ class Migration(migrations.Migration):
                     'name_owners': models.JSONField(blank=True, editable=False, help_text='For each secret, dataset and disk image that the ensemble names: the owner to whom the name was resolved.', null=True, verbose_name='owners of referenced names'),
                     'next_at': models.DateTimeField(db_index=True, help_text='The earliest due time for which no run has been created yet.', verbose_name='next run at'),
                     'one_off': models.JSONField(blank=True, default=dict, help_text='For a schedule that runs one command in a copy of a service: the service and the command.', verbose_name='one-off command'),
-                    'overrides': models.JSONField(blank=True, editable=False, help_text="The file's original values of the settings that command options have overridden. Empty for rows from before release 0.6.", null=True, verbose_name='overridden settings'),
                     'owner': models.ForeignKey(help_text='The person who created the schedule and owns the runs.', on_delete=django.db.models.deletion.PROTECT, related_name='schedules', to='capabilities.identity'),
                     'paused': models.BooleanField(default=False, help_text='Whether the schedule is paused, and so starts no runs.'),
                     'queue_s': models.FloatField(blank=True, help_text='The time in seconds for which a run may wait in the queue for free capacity.', null=True, verbose_name='queue time'),
@@ -655,7 +739,6 @@ class Migration(migrations.Migration):
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the update began.'),
                     'deployment': models.ForeignKey(help_text='The deployment that is updated or moved.', on_delete=django.db.models.deletion.CASCADE, related_name='updates', to='deployments.deployment'),
                     'failed': models.ForeignKey(blank=True, help_text='The instance that did not become ready, and whose log may show why.', null=True, on_delete=django.db.models.deletion.SET_NULL, related_name='+', to='deployments.allocation', verbose_name='failed instance'),
-                    'from_copy': models.BooleanField(db_default=False, default=False, help_text='Whether the job continues from the last copy of the results, instead of waiting for an offline machine.', verbose_name='from copied results'),
                     'origins': models.JSONField(blank=True, default=dict, help_text='For a move: by ensemble node, the ID of the node that is being left.'),
                     'patience_s': models.FloatField(help_text='After how many seconds without progress the update fails.', verbose_name='progress timeout'),
                     'previous': models.ForeignKey(help_text='The version to which the deployment returns if the update fails.', on_delete=django.db.models.deletion.DO_NOTHING, related_name='+', to='deployments.version', verbose_name='previous version'),
@@ -691,7 +774,6 @@ class Migration(migrations.Migration):
                     'id': models.UUIDField(default=uuid.uuid4, editable=False, help_text='The UUID of the version.', primary_key=True, serialize=False, verbose_name='ID'),
                     'note': models.CharField(blank=True, help_text="The author's comment on the version.", max_length=200),
                     'number': models.PositiveIntegerField(help_text='The number of the version within the deployment, counted from 1.'),
-                    'overrides': models.JSONField(blank=True, editable=False, help_text="The file's original values of the settings that command options have overridden. Empty for rows from before release 0.6.", null=True, verbose_name='overridden settings'),
                     'restores': models.PositiveIntegerField(blank=True, help_text='For a rollback: the number of the version that is brought back.', null=True, verbose_name='restored version'),
                     'source': models.TextField(blank=True, help_text='The YAML file as submitted.'),
                 },

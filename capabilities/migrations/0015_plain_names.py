@@ -1,18 +1,35 @@
-"""Fields get plain labels, help texts and choices. This runs no SQL."""
+"""Fields get plain names, labels and help texts. Their columns keep the old names, so this runs no SQL."""
 
+import capabilities.choice_field
 import django.db.models.deletion
 import django.utils.timezone
 from django.conf import settings
 from django.db import migrations, models
 
-import capabilities.choice_field
 from capabilities.columns import AlterDescriptions
 
 
 class Migration(migrations.Migration):
-    dependencies = [('capabilities', '0015_plain_attribute_names')]
+
+    dependencies = [
+        ('capabilities', '0014_release_0_5'),
+    ]
 
     operations = [
+        migrations.SeparateDatabaseAndState(
+            state_operations=[
+                migrations.RenameField(
+                    model_name='token',
+                    old_name='former_of',
+                    new_name='former_holding',
+                ),
+                migrations.AlterField(
+                    model_name='token',
+                    name='former_holding',
+                    field=models.ForeignKey(blank=True, db_column='former_of_id', editable=False, help_text='The role assignment that used this token until a newer token took over.', null=True, on_delete=django.db.models.deletion.SET_NULL, related_name='former_tokens', to='capabilities.roleholding', verbose_name='former role assignment'),
+                ),
+            ],
+        ),
         AlterDescriptions(
             {
                 'anchor': {
@@ -109,7 +126,6 @@ class Migration(migrations.Migration):
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the token was issued.'),
                     'document': models.JSONField(help_text='The complete signed token, as sent to other sites.', verbose_name='signed token'),
                     'expires_at': models.DateTimeField(db_index=True, help_text='When the token stops being valid.'),
-                    'former_holding': models.ForeignKey(blank=True, db_column='former_of_id', editable=False, help_text='The role assignment that used this token until a newer token took over.', null=True, on_delete=django.db.models.deletion.SET_NULL, related_name='former_tokens', to='capabilities.roleholding', verbose_name='former role assignment'),
                     'issuer': models.CharField(help_text='The DID of the key that signed the token.', max_length=160),
                     'nonce': models.CharField(help_text='A random value that distinguishes tokens with the same issuer and subject.', max_length=32),
                     'owner': models.ForeignKey(help_text='The identity of the subject, who received the token.', on_delete=django.db.models.deletion.CASCADE, related_name='tokens', to='capabilities.identity', verbose_name='holder'),

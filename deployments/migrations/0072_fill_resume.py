@@ -36,6 +36,6 @@ def fill_resume(apps: Any, schema_editor: Any) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deployments", "0072_resume_jobs")]
+    dependencies = [("deployments", "0071_release_0_6")]
 
     operations = [migrations.RunPython(fill_resume, migrations.RunPython.noop)]

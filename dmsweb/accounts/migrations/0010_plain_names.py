@@ -1,4 +1,4 @@
-"""Fields get plain labels, help texts and choices. This runs no SQL."""
+"""Fields get plain labels and help texts. This runs no SQL."""
 
 import django.db.models.deletion
 from django.conf import settings
@@ -8,7 +8,10 @@ from capabilities.columns import AlterDescriptions
 
 
 class Migration(migrations.Migration):
-    dependencies = [('accounts', '0009_device_logins')]
+
+    dependencies = [
+        ('accounts', '0009_device_logins'),
+    ]
 
     operations = [
         AlterDescriptions(

@@ -1,4 +1,4 @@
-"""Fields get plain labels, help texts and choices. This runs no SQL."""
+"""Fields get plain names, labels and help texts. Their columns keep the old names, so this runs no SQL."""
 
 import django.db.models.deletion
 import django.utils.timezone
@@ -9,12 +9,76 @@ from capabilities.columns import AlterDescriptions
 
 
 class Migration(migrations.Migration):
-    dependencies = [('node', '0047_peer_event_codes')]
+
+    dependencies = [
+        ('node', '0042_mark_host_invitations'),
+    ]
 
     operations = [
-        migrations.AlterModelOptions(name='networkhost', options={'verbose_name': 'libp2p host'}),
-        migrations.AlterModelOptions(name='outgoing', options={'verbose_name': 'outgoing message', 'verbose_name_plural': 'outgoing messages'}),
-        migrations.AlterModelOptions(name='showntoken', options={'verbose_name': 'presented token'}),
+        migrations.SeparateDatabaseAndState(
+            state_operations=[
+                migrations.RenameField(
+                    model_name='node',
+                    old_name='observed',
+                    new_name='observed_location',
+                ),
+                migrations.RenameField(
+                    model_name='node',
+                    old_name='vacating',
+                    new_name='drain_moves_services',
+                ),
+                migrations.RenameField(
+                    model_name='node',
+                    old_name='vacate_by',
+                    new_name='drain_deadline',
+                ),
+                migrations.RenameField(
+                    model_name='portreservation',
+                    old_name='heir',
+                    new_name='is_waiting',
+                ),
+                migrations.RemoveConstraint(
+                    model_name='portreservation',
+                    name='port_held_once',
+                ),
+                migrations.AlterField(
+                    model_name='node',
+                    name='drain_deadline',
+                    field=models.DateTimeField(blank=True, db_column='vacate_by', editable=False, help_text='When the drain stops the workloads that are still on the node. Empty: no deadline.', null=True),
+                ),
+                migrations.AlterField(
+                    model_name='node',
+                    name='drain_moves_services',
+                    field=models.BooleanField(db_column='vacating', default=False, editable=False, help_text='Whether the drain moves running services to other nodes, instead of waiting for them to end.'),
+                ),
+                migrations.AlterField(
+                    model_name='node',
+                    name='observed_location',
+                    field=models.JSONField(blank=True, db_column='observed', default=dict, editable=False, help_text="The location that was looked up from the node's public IP address. Used if the operator has set no location."),
+                ),
+                migrations.AlterField(
+                    model_name='portreservation',
+                    name='is_waiting',
+                    field=models.BooleanField(db_column='heir', default=False, help_text='Whether the allocation waits for the current holder to release this port.', verbose_name='waiting'),
+                ),
+                migrations.AddConstraint(
+                    model_name='portreservation',
+                    constraint=models.UniqueConstraint(condition=models.Q(('is_waiting', False)), fields=('node', 'port'), name='port_held_once'),
+                ),
+            ],
+        ),
+        migrations.AlterModelOptions(
+            name='networkhost',
+            options={'verbose_name': 'libp2p host'},
+        ),
+        migrations.AlterModelOptions(
+            name='outgoing',
+            options={'verbose_name': 'outgoing message', 'verbose_name_plural': 'outgoing messages'},
+        ),
+        migrations.AlterModelOptions(
+            name='showntoken',
+            options={'verbose_name': 'presented token'},
+        ),
         AlterDescriptions(
             {
                 'allowance': {
@@ -103,13 +167,6 @@ class Migration(migrations.Migration):
                     'seen_at': models.DateTimeField(default=django.utils.timezone.now, help_text='When the node last found the container on the engine.', verbose_name='last seen at'),
                     'since': models.DateTimeField(blank=True, help_text='Since when the container is in this state, if known.', null=True),
                     'state': models.CharField(help_text='The state that the container engine reports, such as running or exited.', max_length=32),
-                },
-                'guestoutput': {
-                    'deployment_id': models.CharField(help_text='The ID of the deployment that produced the results and logs.', max_length=64, verbose_name='deployment ID'),
-                    'log_bytes': models.BigIntegerField(help_text='The size of the stored logs, in bytes.', verbose_name='size of logs'),
-                    'node': models.ForeignKey(help_text='The node that stores the results and logs.', on_delete=django.db.models.deletion.CASCADE, related_name='guest_outputs', to='node.node'),
-                    'owner': models.ForeignKey(help_text='The other site whose deployment produced the results and logs.', on_delete=django.db.models.deletion.PROTECT, related_name='guest_outputs', to='capabilities.identity'),
-                    'results_bytes': models.BigIntegerField(help_text='The size of the stored results, in bytes.', verbose_name='size of results'),
                 },
                 'host': {
                     'address': models.CharField(help_text="The address at which the site's other machines reach this host.", max_length=255),
@@ -206,8 +263,6 @@ class Migration(migrations.Migration):
                 'node': {
                     'cid': models.CharField(editable=False, help_text="The content identifier of the node's public key record. NuNet DMS uses this as a node ID.", max_length=128, unique=True, verbose_name='CID'),
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the node was registered.'),
-                    'drain_deadline': models.DateTimeField(blank=True, db_column='vacate_by', editable=False, help_text='When the drain stops the workloads that are still on the node. Empty: no deadline.', null=True),
-                    'drain_moves_services': models.BooleanField(db_column='vacating', default=False, editable=False, help_text='Whether the drain moves running services to other nodes, instead of waiting for them to end.'),
                     'drain_reason': models.CharField(blank=True, editable=False, help_text='Why the operator drains the node.', max_length=200),
                     'drained_at': models.DateTimeField(blank=True, editable=False, help_text='When the last workload left the draining node.', null=True),
                     'draining_at': models.DateTimeField(blank=True, editable=False, help_text='Since when the node accepts no new work. Empty unless the node is being drained.', null=True, verbose_name='draining since'),
@@ -223,7 +278,6 @@ class Migration(migrations.Migration):
                     'location': models.JSONField(blank=True, default=dict, help_text='The continent, country and city of the machine, as set by the operator.'),
                     'lost_at': models.DateTimeField(blank=True, editable=False, help_text='When the site noticed that the node had stopped responding. Emptied when the node is back.', null=True),
                     'name': models.CharField(help_text='The name of the machine that people see.', max_length=64, unique=True),
-                    'observed_location': models.JSONField(blank=True, db_column='observed', default=dict, editable=False, help_text="The location that was looked up from the node's public IP address. Used if the operator has set no location."),
                     'peer_id': models.CharField(editable=False, help_text="The node's ID in the libp2p network, derived from the public key.", max_length=128, unique=True, verbose_name='peer ID'),
                     'preferences': models.JSONField(blank=True, default=dict, editable=False, help_text="The owner's rules about which work the node accepts, and when."),
                     'price': models.JSONField(blank=True, default=dict, help_text="The node's price for one hour: a decimal amount as text, and a currency.", verbose_name='hourly price'),
@@ -239,6 +293,7 @@ class Migration(migrations.Migration):
                     'data': models.JSONField(blank=True, default=dict, help_text='Further details of the event, which depend on the kind.'),
                     'kind': models.CharField(help_text='The category of the event, by which timelines are filtered.', max_length=40),
                     'node': models.ForeignKey(help_text='The node on whose timeline the event appears.', on_delete=django.db.models.deletion.CASCADE, related_name='events', to='node.node'),
+                    'text': models.TextField(help_text='The event as a sentence.'),
                 },
                 'notice': {
                     'created_at': models.DateTimeField(db_index=True, default=django.utils.timezone.now, help_text='When the notice was created.'),
@@ -287,14 +342,11 @@ class Migration(migrations.Migration):
                     'blocked_reason': models.CharField(blank=True, editable=False, help_text='Why the operator blocked the other site.', max_length=200),
                     'clock_offset_ms': models.BigIntegerField(blank=True, editable=False, help_text="How many milliseconds the other site's clock was ahead of this site's at the last hello message.", null=True, verbose_name='clock offset'),
                     'did': models.CharField(help_text='The decentralized identifier (did:key) of the other site.', max_length=160, unique=True, verbose_name='DID'),
-                    'endpoint_address': models.TextField(blank=True, editable=False, help_text="The key of the other site's iroh endpoint, with the endpoint's relay and IP addresses."),
-                    'endpoint_key': models.CharField(blank=True, db_index=True, editable=False, help_text="The public key of the other site's iroh endpoint. Empty for a site without one.", max_length=64),
                     'gets_names': models.BooleanField(default=False, editable=False, help_text='Whether the other site is told the names of the people whose work runs there.', verbose_name="receives people's names"),
                     'greeted_at': models.DateTimeField(blank=True, editable=False, help_text='When this site last sent a hello message to the other site.', null=True, verbose_name='last hello at'),
                     'last_error': models.CharField(blank=True, editable=False, help_text='Why the last failed request to the other site failed.', max_length=500),
                     'last_error_at': models.DateTimeField(blank=True, editable=False, help_text='When a request to the other site last failed.', null=True),
                     'last_seen_at': models.DateTimeField(blank=True, editable=False, help_text='When this site last heard from the other site.', null=True),
-                    'left_at': models.DateTimeField(blank=True, editable=False, help_text='When the other site announced a shutdown. Emptied when that site is heard from again.', null=True, verbose_name='shut down at'),
                     'name': models.CharField(blank=True, help_text='The name that the other site has chosen.', max_length=64),
                     'record': models.JSONField(blank=True, editable=False, help_text="The other site's signed record of name and addresses.", null=True, verbose_name='address record'),
                     'revocations_seen': models.BigIntegerField(default=0, editable=False, help_text="The position up to which this site has fetched the other site's list of revoked tokens.", verbose_name='revocation cursor'),
@@ -323,7 +375,6 @@ class Migration(migrations.Migration):
                 'portreservation': {
                     'allocation_id': models.CharField(db_index=True, help_text='The ID of the allocation for which the port is reserved.', max_length=255, verbose_name='allocation ID'),
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the port was reserved.', verbose_name='reserved at'),
-                    'is_waiting': models.BooleanField(db_column='heir', default=False, help_text='Whether the allocation waits for the current holder to release this port.', verbose_name='waiting'),
                     'node': models.ForeignKey(help_text='The node on which the port is reserved.', on_delete=django.db.models.deletion.PROTECT, related_name='ports', to='node.node'),
                     'port': models.PositiveIntegerField(help_text='The number of the port on the node.'),
                 },
@@ -356,7 +407,6 @@ class Migration(migrations.Migration):
                     'address': models.CharField(blank=True, help_text='The URL at which people and other sites reach this site.', max_length=255),
                     'apprise_schemes': models.CharField(blank=True, help_text='The Apprise URL schemes that people may use for their notification channels.', max_length=1000, verbose_name='allowed Apprise schemes'),
                     'apps_domain': models.CharField(blank=True, help_text='The domain below which services get their web addresses, such as apps.example.org.', max_length=255, verbose_name='domain of services'),
-                    'connection_mode': models.CharField(blank=True, choices=[('anywhere', 'From anywhere'), ('direct', 'Directly only'), ('off', 'Off')], help_text='How pooled sites may connect through home routers. Empty until an administrator has chosen.', max_length=8),
                     'earlier_address': models.CharField(blank=True, help_text='The host through which the address was last changed. The site keeps answering there, so that a wrong address locks nobody out.', max_length=255),
                     'login_client_id': models.CharField(blank=True, help_text="This site's client ID at the OpenID Connect provider.", max_length=255, verbose_name='login client ID'),
                     'login_client_secret': models.BinaryField(blank=True, help_text="This site's client secret at the OpenID Connect provider, encrypted with the site's key.", null=True),
