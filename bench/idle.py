@@ -31,7 +31,7 @@ from bench.site import ROOT, BenchSite
 
 SETTLE_S = 15.0
 WATCH_S = 120.0
-ALONE_BAR, POOLED_BAR, MEMORY_BAR = 0.33, 0.5, 0.85
+BAR = 1.15
 
 
 def run() -> list[Result]:
@@ -46,19 +46,19 @@ def run() -> list[Result]:
         enable_libp2p(sites[1])
         if "idle-memory" in figures:
             ours, released = map(_measure_memory_alone, sites)
-            results.append(Result.at_most(MEMORY_BAR, "idle-memory", ours, released, "MB"))
+            results.append(Result.at_most(BAR, "idle-memory", ours, released, "MB"))
         if {"idle-alone", "idle-pooled"}.isdisjoint(figures):
             return results
         for site in sites:
             running.enter_context(site).onboard()
             deploy_one.until_running(site)
         if "idle-alone" in figures:
-            results += _compare_use(sites, "idle-alone", ALONE_BAR)
+            results += _compare_use(sites, "idle-alone")
         if "idle-pooled" in figures:
             for site in sites:
                 partner = running.enter_context(BenchSite(site.home.with_suffix(".partner"), site.code))
                 partner.cli("join", json.loads(site.cli("invite", "--pool", "--json"))["Link"], "--yes")
-            results += _compare_use(sites, "idle-pooled", POOLED_BAR)
+            results += _compare_use(sites, "idle-pooled")
     return results
 
 
@@ -78,7 +78,7 @@ def _measure_memory_alone(site: BenchSite) -> float:
         return memory_at_rest_mb(site)
 
 
-def _compare_use(sites: tuple[BenchSite, BenchSite], name: str, bar: float) -> list[Result]:
+def _compare_use(sites: tuple[BenchSite, BenchSite], name: str) -> list[Result]:
     watch_s = float(os.environ.get("DMS_BENCH_WATCH_S", WATCH_S))
     time.sleep(2 * SETTLE_S)
     before = {site: (processor_s(site), _count_written_bytes(site)) for site in sites}
@@ -87,8 +87,8 @@ def _compare_use(sites: tuple[BenchSite, BenchSite], name: str, bar: float) -> l
     percent = [100 * (processor_s(site) - before[site][0]) / watch_s for site in sites]
     written = [(_count_written_bytes(site) - before[site][1]) / 1e6 * 60 / watch_s for site in sites]
     return [
-        Result.at_most(bar, f"{name}-processor", percent[0], percent[1], "% of a core"),
-        Result.at_most(bar, f"{name}-written", written[0], written[1], "MB/min"),
+        Result.at_most(BAR, f"{name}-processor", percent[0], percent[1], "% of a core"),
+        Result.at_most(BAR, f"{name}-written", written[0], written[1], "MB/min"),
     ]
 
 

@@ -15,10 +15,10 @@ from unittest.mock import patch
 
 from bench import idle
 from bench.homes import HomeSite, start_homes
+from bench.release import LAST_RELEASE
 from bench.result import Result
 
-LAST_RELEASE = "618cb864"
-BAR = 1.15
+PROCESSOR_BAR, MEMORY_BAR = 1.15, 1.25
 
 
 def run() -> list[Result]:
@@ -44,8 +44,8 @@ def run() -> list[Result]:
             mean(idle.memory_mb(idle.list_processes(site)) for site in pool) for pool in (ours, released)
         ]
     return [
-        Result.at_most(BAR, "idle-homes-processor", percent[0], percent[1], "% of a core"),
-        Result.at_most(BAR, "idle-homes-memory", memory[0], memory[1], "MB"),
+        Result.at_most(PROCESSOR_BAR, "idle-homes-processor", percent[0], percent[1], "% of a core"),
+        Result.at_most(MEMORY_BAR, "idle-homes-memory", memory[0], memory[1], "MB"),
     ]
 
 

@@ -1,4 +1,4 @@
-"""This checkout against an earlier release, in turns: one container, fifty deployments of one, short tasks, and memory.
+"""This checkout against an earlier release, in turns: one container, fifty deployments of one, and short tasks.
 
 `--release` names it: a commit, a tag or a .tar.gz file. Both sites use the same packages and the same engine.
 
@@ -8,7 +8,6 @@ A run takes five to twelve minutes, and the release installs its browser librari
     release-one      median time from submitting one container to Running                 0.96
     release-fifty    median time until fifty deployments of one container all run         1.03
     release-task     processor time of all processes for one of fifty short tasks         0.96
-    release-memory   PSS of all processes 15 s after a start, with the other site down    see `bench.idle`
 
 Django takes half of a task's processor time to build queries, and no single call stands out.
 """
@@ -32,8 +31,8 @@ from bench.turns import in_turns
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.testbed.release import unpack
 
-LAST_RELEASE = "037e08d"
-TIME_BAR, MEMORY_BAR = 1.15, 1.5
+LAST_RELEASE = "618cb864"
+BAR = 1.15
 TASKS = next(work for work in nomad.WORKS if work.short)
 
 
@@ -57,12 +56,10 @@ def run() -> list[Result]:
             single_deployment = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
             task = _in_turns(sites, TASKS.rounds, _processor_ms)
-        memory = _in_turns(sites, 1, _memory)
     return [
-        Result.at_most(TIME_BAR, "release-one", *single_deployment, "s"),
-        Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
-        Result.at_most(TIME_BAR, "release-task", *task, "ms"),
-        Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),
+        Result.at_most(BAR, "release-one", *single_deployment, "s"),
+        Result.at_most(BAR, "release-fifty", *fifty, "s"),
+        Result.at_most(BAR, "release-task", *task, "ms"),
     ]
 
 
@@ -76,12 +73,6 @@ def _processor_ms(site: BenchSite) -> float:
     with closing(docker.from_env()) as client:
         nomad.measure(client.api, TASKS, partial(nomad.on_site, site))
     return 1000 * (idle.processor_s(site) - before) / TASKS.deployments
-
-
-def _memory(site: BenchSite) -> float:
-    """Start the site alone: beside the other, its PSS would have only half of the libraries that both load."""
-    with site:
-        return idle.memory_at_rest_mb(site)
 
 
 def _in_turns(
