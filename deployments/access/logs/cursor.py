@@ -6,6 +6,9 @@ continue from there even after all its processes were killed.
 
 An engine stores a time for every line, a log file one for each tenth of a second (`MARK_NS`). The time of a position is
 the start of such a tenth. The same bytes follow it in both, so a reader can continue in the stored file.
+
+A line has the time of its first byte, so a position is between lines. A line with a carriage return is the exception,
+because a progress bar redraws it for days: in a file, each later piece of it has its own time.
 """
 
 from __future__ import annotations
@@ -29,7 +32,9 @@ MARK_NS = 100_000_000
 JITTER_NS = SECOND_NS
 TAIL_MORE = 256
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_HEAD = struct.Struct(">QBI")
+# The states of a stream's last line.
+LINE_ENDED, LINE_OPEN, LINE_REDRAWN = range(3)
+PIECE_HEAD = struct.Struct(">QBI")
 
 
 @dataclass(slots=True)
@@ -37,7 +42,7 @@ class Cursor:
     """A position in the log of one allocation. A new cursor stands at the beginning.
 
     `since_ns` with `seen_out` and `seen_err` is the position. `next_ns` with its counts becomes the position when the
-    reader is one second beyond it. `open_out` and `open_err` say that the last line of a stream is not complete yet.
+    reader is one second beyond it. `open_out` and `open_err` are the states of the streams' last lines.
     """
 
     attempt: int = 0
@@ -49,8 +54,8 @@ class Cursor:
     next_out: int = 0
     next_err: int = 0
     last_ns: int = 0
-    open_out: int = 0
-    open_err: int = 0
+    open_out: int = LINE_ENDED
+    open_err: int = LINE_ENDED
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -109,18 +114,33 @@ class Cursor:
             if at_ns >= self.next_ns:
                 self.next_out += out
                 self.next_err += err
-        elif whole_ns > self.last_ns and (within_lines or not (self.open_out or self.open_err)):
+        elif whole_ns > self.last_ns and (within_lines or self._can_resume_in(stream)):
             # Everything read before is older than this time, and no incomplete line reaches into it.
             self.next_ns, self.next_out, self.next_err = whole_ns, out, err
         self.last_ns = max(self.last_ns, at_ns)
-        is_open = int(not payload.endswith(b"\n"))
         if stream == 1:
-            self.open_out = is_open
+            self.open_out = compute_line_state(self.open_out, payload)
         else:
-            self.open_err = is_open
+            self.open_err = compute_line_state(self.open_err, payload)
         if self.next_ns and self.last_ns - self.next_ns >= JITTER_NS:
             self.since_ns, self.seen_out, self.seen_err = self.next_ns, self.next_out, self.next_err
             self.next_ns = self.next_out = self.next_err = 0
+
+    def _can_resume_in(self, stream: int) -> bool:
+        """Say whether the log can be read again from the next piece of this stream, if that has a new time.
+
+        An engine gives all pieces of a line one time. Only a redrawn line's own piece shows that this log does not.
+        """
+        own, other = (self.open_out, self.open_err) if stream == 1 else (self.open_err, self.open_out)
+        return own == other == LINE_ENDED or (own == LINE_REDRAWN and other != LINE_OPEN)
+
+
+def compute_line_state(state: int, text: bytes) -> int:
+    """Return the state of a stream's last line after more text."""
+    _, newline, last_line = text.rpartition(b"\n")
+    if not last_line:
+        return LINE_ENDED
+    return LINE_REDRAWN if b"\r" in last_line or (state == LINE_REDRAWN and not newline) else LINE_OPEN
 
 
 class UnreadFilter:
@@ -154,7 +174,7 @@ def find_tail_position(
     The position is a time, and the bytes of stdout and stderr since then; time 0 is the beginning of the log.
     `read_tail` returns so many lines from the end.
     """
-    requested = count + TAIL_MORE
+    requested, received_before = count + TAIL_MORE, 0
     while True:
         lines, received = LineIndex(), 0
         for batch in read_tail(requested):
@@ -164,20 +184,21 @@ def find_tail_position(
                 received += lines.add_piece(piece)
         if not lines.times:
             return 0, 0, 0
-        first = max(len(lines.times) - count, 0)
+        first = lines.locate_last_lines(count)
         at_ns = lines.times[min(first, len(lines.times) - 1)]
         since_ns = at_ns - at_ns % MARK_NS
-        if lines.times[0] < since_ns or received < requested:
+        if lines.times[0] < since_ns or received < requested or received == received_before:
             return since_ns, *lines.count_bytes_between(since_ns, first)
-        requested *= 4
+        requested, received_before = 4 * requested, received
 
 
 class LineIndex:
-    """The time and size of each line. Sizes of lines on stderr are negative."""
+    """The time and size of each segment, which is a line or a part of one. Sizes on stderr are negative."""
 
     def __init__(self) -> None:
         self.times = array("Q")
         self.sizes = array("q")
+        self._line_starts = array("Q")
         self._open = 0
 
     def add_piece(self, piece: LogPiece) -> int:
@@ -191,18 +212,21 @@ class LineIndex:
         parts = len(sizes)
         if not sizes[-1]:
             sizes.pop()
-        if self._open == stream:
-            self.sizes[-1] += sign * sizes.pop(0)
+        first_start = len(self.sizes) + (self._open == stream)
+        self._line_starts.extend(range(first_start, len(self.sizes) + len(sizes)))
         self.sizes.extend(sign * size for size in sizes)
         self.times.extend([at_ns] * len(sizes))
         self._open = 0 if payload.endswith(b"\n") else stream
         return max(parts - 1, 1)
 
-    def count_bytes_between(self, since_ns: int, line: int) -> tuple[int, int]:
-        """Return the number of bytes of stdout and of stderr between a time and a line."""
-        sizes = [
-            size for at, size in zip(self.times[:line], self.sizes[:line], strict=True) if at >= since_ns
-        ]
+    def locate_last_lines(self, count: int) -> int:
+        """Return the index of the segment with which the last `count` lines begin."""
+        return self._line_starts[max(len(self._line_starts) - count, 0)] if count else len(self.sizes)
+
+    def count_bytes_between(self, since_ns: int, segment: int) -> tuple[int, int]:
+        """Return the number of bytes of stdout and of stderr between a time and a segment."""
+        earlier = zip(self.times[:segment], self.sizes[:segment], strict=True)
+        sizes = [size for at, size in earlier if at >= since_ns]
         return sum(size for size in sizes if size > 0), -sum(size for size in sizes if size < 0)
 
 
@@ -211,7 +235,7 @@ def pack_log_pieces(pieces: Iterable[LogPiece]) -> str:
     packer = zlib.compressobj(level=1)
     parts = []
     for at_ns, stream, payload in pieces:
-        parts.append(packer.compress(_HEAD.pack(at_ns, stream, len(payload)) + payload))
+        parts.append(packer.compress(PIECE_HEAD.pack(at_ns, stream, len(payload)) + payload))
     parts.append(packer.flush())
     return base64.b64encode(b"".join(parts)).decode()
 
@@ -225,8 +249,8 @@ def unpack_log_pieces(text: str, max_bytes: int) -> list[LogPiece]:
             raise ValueError(f"a part of a log is longer than {max_bytes} bytes or incomplete")
         pieces, position = [], 0
         while position < len(data):
-            at_ns, stream, size = _HEAD.unpack_from(data, position)
-            position += _HEAD.size
+            at_ns, stream, size = PIECE_HEAD.unpack_from(data, position)
+            position += PIECE_HEAD.size
             if stream > 2 or position + size > len(data):
                 raise ValueError("a part of a log is incomplete")
             pieces.append((at_ns, stream, data[position : position + size]))

@@ -9,16 +9,18 @@ from __future__ import annotations
 import bisect
 import contextlib
 import heapq
+import mmap
 import os
-from array import array
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 
+from deployments.access.logs.cursor import LINE_ENDED, LINE_REDRAWN, compute_line_state
 from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece, build_log_notice, build_lost_notice
 from workers.executors.process.shim import get_times_path
 
 CHUNK_BYTES = 65_536
+MARK_BYTES = 16
 NAMES = {1: "stdout", 2: "stderr"}
 # This file holds the notices about missing parts of a stored log.
 MISSING = "missing.txt"
@@ -33,13 +35,13 @@ class OpenLog:
         self.inode = os.fstat(self.handle).st_ino
         self.limit: int | None = None
         self.before = 0
-        self.offsets: array[int] = array("Q")
-        self.times: array[int] = array("Q")
-        self._times = -1
-        self._read = 0
-        self._rest = b""
+        self.offsets: Sequence[int] = ()
+        self.times: Sequence[int] = ()
+        self._marks_handle = -1
         with contextlib.suppress(OSError):
-            self._times = os.open(get_times_path(str(path)), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+            self._marks_handle = os.open(
+                get_times_path(str(path)), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
+            )
         self.load_new_marks()
 
     @property
@@ -49,20 +51,16 @@ class OpenLog:
         return size if self.limit is None else min(size, self.limit)
 
     def load_new_marks(self) -> None:
-        """Read the marks that were written since the last call."""
-        while self._times >= 0 and (chunk := os.pread(self._times, CHUNK_BYTES, self._read)):
-            self._read += len(chunk)
-            chunk = self._rest + chunk
-            whole = len(chunk) - len(chunk) % 16
-            self._rest = chunk[whole:]
-            numbers = array("Q", chunk[:whole])
-            start = 0
-            if not self.offsets and len(numbers) >= 2:
-                self.before, start = numbers[0], 2
-                self.offsets.append(0)
-                self.times.append(numbers[3] if len(numbers) >= 4 else 0)
-            self.offsets.extend(numbers[start::2])
-            self.times.extend(numbers[start + 1 :: 2])
+        """Include the marks that were written since the last call.
+
+        They are mapped and not read, because a day of a progress bar has a million, and each poll opens the log anew.
+        """
+        pair_count = os.fstat(self._marks_handle).st_size // MARK_BYTES if self._marks_handle >= 0 else 0
+        if not pair_count:
+            return
+        mapped = mmap.mmap(self._marks_handle, pair_count * MARK_BYTES, access=mmap.ACCESS_READ)
+        numbers = memoryview(mapped).cast("Q")
+        self.before, self.offsets, self.times = numbers[0], numbers[2::2], numbers[3::2]
 
     def get_write_time(self, offset: int) -> int:
         """Return when the byte at `offset` was written, or 0 when that is unknown."""
@@ -85,10 +83,10 @@ class OpenLog:
                     index += 1
 
     def locate_time(self, since_ns: int) -> int:
-        """Return the offset of a line before which nothing was written since `since_ns`."""
+        """Return the offset of a line, or of a redraw of one, before which nothing was written since `since_ns`."""
         # A mark holds the time of its first byte only, so the text of the previous mark may be newer than that mark.
-        index = max(bisect.bisect_left(self.times, since_ns, lo=min(1, len(self.times))) - 1, 0)
-        return self.locate_line_start(self.offsets[index]) if self.offsets else 0
+        index = max(bisect.bisect_left(self.times, since_ns) - 1, 0)
+        return self._locate_line_or_redraw(self.offsets[index]) if self.offsets else 0
 
     def locate_mark(self, since_ns: int) -> int:
         """Return the offset of the first byte that was written since `since_ns`, which may be within a line."""
@@ -97,13 +95,14 @@ class OpenLog:
             return min(self.offsets[index], self.size)
         return self.size if self.offsets else 0
 
-    def locate_line_start(self, offset: int) -> int:
-        """Return the beginning of the line that contains `offset`."""
+    def _locate_line_or_redraw(self, offset: int) -> int:
+        """Return the beginning of the line that contains `offset`, or its last carriage return before that."""
         while offset > 0:
             step = min(CHUNK_BYTES, offset)
-            newline = os.pread(self.handle, step, offset - step).rfind(b"\n")
-            if newline >= 0:
-                return offset - step + newline + 1
+            block = os.pread(self.handle, step, offset - step)
+            newline, redraw = block.rfind(b"\n"), block.rfind(b"\r")
+            if max(newline, redraw) >= 0:
+                return offset - step + max(newline + 1, redraw)
             offset -= step
         return 0
 
@@ -137,8 +136,9 @@ class OpenLog:
 
     def close(self) -> None:
         os.close(self.handle)
-        if self._times >= 0:
-            os.close(self._times)
+        if self._marks_handle >= 0:
+            os.close(self._marks_handle)
+        self.offsets = self.times = ()  # releases the mapping
 
 
 def open_log_parts(path: Path) -> list[OpenLog]:
@@ -164,23 +164,24 @@ def measure_written_logs(folder: Path) -> tuple[dict[int, int], int]:
 
 
 def align_pieces_to_lines(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece]:
-    """Yield pieces that end with a line, or within one that is longer than a chunk.
+    """Yield pieces that end with a line, or within one that is redrawn or longer than a chunk.
 
     Each piece has the time of its first byte.
     """
-    at, rest = 0, b""
+    at, rest, line_state = 0, b"", LINE_ENDED
     for time_ns, data in slices:
+        line_state = compute_line_state(line_state, data)
         if rest:
             end = data.find(b"\n") + 1
             if not end:
                 rest += data
-                if len(rest) >= CHUNK_BYTES:
+                if line_state == LINE_REDRAWN or len(rest) >= CHUNK_BYTES:
                     yield at, stream, rest
                     rest = b""
                 continue
             yield at, stream, rest + data[:end]
             data = data[end:]
-        end = data.rfind(b"\n") + 1
+        end = len(data) if line_state == LINE_REDRAWN else data.rfind(b"\n") + 1
         if end:
             yield time_ns, stream, data[:end]
         at, rest = time_ns, data[end:]

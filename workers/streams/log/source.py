@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import MARK_NS, Cursor, unpack_log_pieces
+from deployments.access.logs.cursor import MARK_NS, PIECE_HEAD, Cursor, unpack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.access.logs.text import LogPiece, build_broken_notice, build_log_notice, render_log
 from deployments.access.worker_interfaces import LogChunk
@@ -131,7 +131,7 @@ class AllocationLogs:
                         cursor.anchor(next_ns, 0, 0)  # its count of bytes would lack the omitted ones
                     return LogChunk(pieces, end=False)
                 pieces.append(piece)
-                size += len(piece[2])
+                size += PIECE_HEAD.size + len(piece[2])
                 cursor.advance(piece, within_lines=query.omit_redraws)
         return LogChunk(pieces, end=not stopped())
 

@@ -6,6 +6,7 @@ import random
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from itertools import chain, islice
 from pathlib import Path
 
 import pytest
@@ -92,6 +93,36 @@ def test_reader_that_continues_gets_each_line_once_and_stays_near_the_end(tmp_pa
             shown += log.read(replace(PAGE, tail=2_000), cursor)
     assert re.findall(rb"line (\d+)\n", shown) == [b"%d" % number for number in range(30)]
     assert log.now_ns - cursor.since_ns <= 30 * MARK_NS
+
+
+@pytest.mark.parametrize("state", [PLAIN, NESTED, b"step %d\r"])
+@pytest.mark.parametrize("seed", range(5))
+def test_follower_of_an_unfinished_bar_gets_each_byte_once_and_stays_near_the_end(
+    tmp_path: Path, state: bytes, seed: int
+) -> None:
+    chance = random.Random(seed)
+    log, cursor = RunningLog(tmp_path), Cursor()
+    written, received = {1: b"", 2: b""}, {1: b"", 2: b""}
+    for number in range(30):
+        line, states = b"line %d\n" % number, [state % step for step in range(chance.choice([30, 2_000]))]
+        log.write(line, name="stdout")
+        log.write(*states)
+        written = {1: written[1] + line, 2: written[2] + b"".join(states)}
+        # A part of a log ends after any piece, and the next request brings the cursor back as text.
+        for limit in (chance.randrange(1, 2_000), None):
+            batches = read_attempt_log(log, LogQuery(), replace(cursor), lambda: False)
+            for piece in islice(chain.from_iterable(batches), limit):
+                received[piece[1]] += piece[2]
+                cursor.advance(piece)
+            cursor = Cursor.parse(str(cursor))
+        assert log.now_ns - cursor.since_ns <= 30 * MARK_NS
+    assert received == written
+
+
+def test_tail_begins_after_a_bar_that_ends_in_the_same_tenth_of_a_second(tmp_path: Path) -> None:
+    log = RunningLog(tmp_path)
+    log.write(*(PLAIN % step for step in range(1_000)), b"\rdone\nsaved\nbye\n")
+    assert log.read(LogQuery(tail=1)) == b"bye\n"
 
 
 def test_last_bytes_continue_across_a_change_of_files(tmp_path: Path) -> None:

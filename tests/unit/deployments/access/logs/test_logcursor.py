@@ -105,6 +105,16 @@ def test_lost_output_after_a_cursor_yields_a_gap_notice() -> None:
     assert is_gap_notice(pieces[0][2])
 
 
+def test_bar_whose_pieces_all_have_one_time_is_not_lost_behind_lines_of_the_other_stream() -> None:
+    # Docker cuts a long line into pieces, and gives each the time of the first.
+    lines = [(BEGIN_NS + second * SECOND_NS, 1, b"line\n") for second in range(1, 9)]
+    log = [(BEGIN_NS, 2, b"\r1\r"), *lines[:4], (BEGIN_NS, 2, b"\r2"), *lines[4:], (BEGIN_NS, 2, b"\r3")]
+    cursor = Cursor(attempt=1)
+    for piece in log[:-1]:
+        cursor.advance(piece)
+    assert again(log, cursor) == log[-1:]
+
+
 def test_cursor_advances_so_that_little_is_reread() -> None:
     cursor = Cursor()
     cursor.switch_attempt(1)
