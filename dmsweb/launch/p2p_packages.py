@@ -23,7 +23,7 @@ from dmsweb.launch.environment import (
     get_venv_python_version,
     print_setup_progress,
 )
-from node.peers.rules.hosting import HTTPS_ONLY_TEXT, is_p2p_enabled
+from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT, is_p2p_enabled
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
@@ -58,7 +58,7 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
             return ""
     _write(failed, f"{attempt}\n\n{reason}\n")
     if not quiet:
-        print_setup_progress(f"no libp2p, so {HTTPS_ONLY_TEXT}: {summary}")
+        print_setup_progress(f"no libp2p, so {WITHOUT_LIBP2P_TEXT}: {summary}")
     return reason
 
 

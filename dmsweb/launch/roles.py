@@ -98,7 +98,7 @@ class SiteRole(SupervisorRole):
                 self.home.network_needed_file.touch()
             self._check_network_packages()
         else:
-            self.network_words = f"off (DMS_P2P): {hosting.HTTPS_ONLY_TEXT}"
+            self.network_words = f"off (DMS_P2P): {hosting.WITHOUT_LIBP2P_TEXT}"
         network = self.take_deferred_recipe()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         # A thread saves the memory of a process. But beside busy threads it could not serve many machines in time.
@@ -112,7 +112,7 @@ class SiteRole(SupervisorRole):
     def _check_network_packages(self) -> None:
         """Note why libp2p is missing, or else tell the site's processes that they can ask for the network worker."""
         reason = p2p_packages.describe_why_missing(ROOT)
-        self.network_words = f"{reason}: {hosting.HTTPS_ONLY_TEXT}" if reason else ""
+        self.network_words = f"{reason}: {hosting.WITHOUT_LIBP2P_TEXT}" if reason else ""
         if not reason and not self.home.network_needed_file.exists():
             self.home.network_on_demand_file.touch()
 

@@ -75,6 +75,6 @@ def check_machine(**_: Any) -> list[CheckMessage]:
             install = p2p_packages.describe_how_to_install()
         hint = f"{install}; or set DMS_P2P=off"
         messages.append(
-            checks.Info(f"libp2p is not installed: {hosting.HTTPS_ONLY_TEXT}", hint, id="dmsweb.I007")
+            checks.Info(f"libp2p is not installed: {hosting.WITHOUT_LIBP2P_TEXT}", hint, id="dmsweb.I007")
         )
     return messages

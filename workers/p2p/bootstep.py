@@ -50,7 +50,9 @@ class Network(bootsteps.StartStopStep):
 
     def start(self, worker: Any) -> None:
         if find_spec("libp2p") is None:
-            logger.info("the packages of requirements/p2p.txt are not installed: %s", hosting.HTTPS_ONLY_TEXT)
+            logger.info(
+                "the packages of requirements/p2p.txt are not installed: %s", hosting.WITHOUT_LIBP2P_TEXT
+            )
             return
         home = settings.DMS_HOME
         if not home.network_needed_file.exists():

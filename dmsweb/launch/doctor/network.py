@@ -9,9 +9,9 @@ from node.peers.rules import hosting
 
 
 def check_libp2p_packages() -> CheckResult:
-    """Check whether the packages of the libp2p host are installed. Without them the site uses only HTTPS."""
+    """Check whether the packages of the libp2p host are installed."""
     if not hosting.is_p2p_enabled():
-        return CheckResult("libp2p", True, "off (DMS_P2P): this site uses only HTTPS")
+        return CheckResult("libp2p", True, f"off (DMS_P2P): {hosting.WITHOUT_LIBP2P_TEXT}")
     reason = p2p_packages.describe_why_missing(ROOT)
     if not reason:
         return CheckResult("libp2p", True, "installed")
@@ -19,6 +19,6 @@ def check_libp2p_packages() -> CheckResult:
         "libp2p",
         False,
         reason,
-        f"{hosting.HTTPS_ONLY_TEXT}: it has no gossip, and cannot find sites without an HTTPS address",
+        f"{hosting.WITHOUT_LIBP2P_TEXT}: it has no gossip, and cannot find sites that use only libp2p",
         f"{p2p_packages.describe_how_to_install()}, then start again",
     )

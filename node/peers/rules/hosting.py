@@ -6,7 +6,7 @@ import os
 
 from capabilities.rules.hosts import is_loopback_host
 
-HTTPS_ONLY_TEXT = "this site uses only HTTPS"
+WITHOUT_LIBP2P_TEXT = "this site uses only HTTPS, and its iroh endpoint if that is on"
 P2P_VARIABLES = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
 
 

@@ -22,7 +22,7 @@ from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.host_view import ConnectedPeer, HostState, MemberRow, ScoreRow
-from node.peers.rules.hosting import HTTPS_ONLY_TEXT, is_p2p_enabled
+from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT, is_p2p_enabled
 from node.workers.stopping import sleep_unless_stopping
 
 LEASE = timedelta(seconds=NUMBERS.p2p_lease_s)
@@ -113,7 +113,7 @@ def _was_requested_recently() -> bool:
 def read_p2p_host_state() -> HostState:
     """Return the host's `state` (up, down, failed or off), `detail` in words, and `addresses`."""
     if not is_p2p_enabled():
-        return {"state": "off", "detail": f"turned off (DMS_P2P): {HTTPS_ONLY_TEXT}", "addresses": []}
+        return {"state": "off", "detail": f"turned off (DMS_P2P): {WITHOUT_LIBP2P_TEXT}", "addresses": []}
     if _is_start_deferred():
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
@@ -121,18 +121,19 @@ def read_p2p_host_state() -> HostState:
     if row is None and _was_requested_recently() and find_spec("libp2p"):
         return {"state": NetworkHost.State.DOWN, "detail": "the libp2p host is starting", "addresses": []}
     if row is None:
-        detail = f"no libp2p host has run here: {HTTPS_ONLY_TEXT}; {DMS} doctor says whether its packages are installed"
+        hint = f"{DMS} doctor says whether its packages are installed"
+        detail = f"no libp2p host has run here: {WITHOUT_LIBP2P_TEXT}; {hint}"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     if row.state == NetworkHost.State.UP and not is_p2p_host_up():
         return {
             "state": NetworkHost.State.DOWN,
-            "detail": f"the libp2p host gives no sign of life: {HTTPS_ONLY_TEXT}",
+            "detail": f"the libp2p host gives no sign of life: {WITHOUT_LIBP2P_TEXT}",
             "addresses": [],
         }
     up = row.state == NetworkHost.State.UP
     return {
         "state": row.state,
-        "detail": "" if up else f"{row.detail}: {HTTPS_ONLY_TEXT}",
+        "detail": "" if up else f"{row.detail}: {WITHOUT_LIBP2P_TEXT}",
         "addresses": row.addresses if up else [],
     }
 
