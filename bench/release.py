@@ -48,14 +48,13 @@ def prepare_sites() -> Iterator[tuple[BenchSite, BenchSite]]:
 
 def run() -> list[Result]:
     """Measure both in turns; the floor is the release."""
-    with prepare_sites() as sites:
-        with sites[0], sites[1]:
-            for site in sites:
-                site.onboard()
-                deploy_one.until_running(site)  # builds the image
-            single_deployment = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
-            fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
-            task = _in_turns(sites, TASKS.rounds, _processor_ms)
+    with prepare_sites() as sites, sites[0], sites[1]:
+        for site in sites:
+            site.onboard()
+            deploy_one.until_running(site)  # builds the image
+        single_deployment = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
+        fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
+        task = _in_turns(sites, TASKS.rounds, _processor_ms)
     return [
         Result.at_most(BAR, "release-one", *single_deployment, "s"),
         Result.at_most(BAR, "release-fifty", *fifty, "s"),

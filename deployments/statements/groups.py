@@ -23,3 +23,8 @@ def format_subject(subject: str, default: str = "") -> str:
     """Return a group, or a service as `group.service`, without a generated group name. `default` stands for none."""
     group, _, service = subject.partition(".")
     return service or default if group in GENERATED_GROUP_NAMES else subject
+
+
+def format_subjects(subjects: str) -> str:
+    """Return a list of groups or services, separated by commas, without generated group names."""
+    return ", ".join(filter(None, map(format_subject, subjects.split(", "))))

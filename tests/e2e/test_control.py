@@ -328,7 +328,7 @@ def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
         page.get_by_role("button", name="Show the plan").click()
         expect(page.locator("#plan")).to_contain_text("it could wait in the queue")
         expect(page.locator("#plan")).to_contain_text("0.9 cores")
-        expect(page.locator("#plan")).to_contain_text("here.one needs")
+        expect(page.locator("#plan")).to_contain_text("one needs")
         fine("plan")
         expect(page.get_by_label("Wait in the queue")).to_be_checked()
         page.get_by_role("button", name="Deploy", exact=True).click()

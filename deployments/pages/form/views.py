@@ -59,6 +59,7 @@ from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.spec.template.rules import FOLDER
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
+from deployments.statements.groups import format_subject
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.secret.services import list_missing_secrets
 from deployments.submission.compose_file import translate_if_compose
@@ -374,7 +375,9 @@ def _render_plan(request: HttpRequest, draft: DeploymentDraft) -> HttpResponse:
         response = invoke_as_user(request, PLAN, _build_payload(request, draft))
     except Refusal as refusal:
         return _render_refusal(request, draft, refusal)
-    amounts = [(f"{item['subject']} needs", item["needed"]) for item in response["allocations"]]
+    amounts = [
+        (f"{format_subject(item['subject'])} needs", item["needed"]) for item in response["allocations"]
+    ]
     amounts += [(PLAN_LABELS.get(name, name), response["totals"][name]) for name in PLAN_ORDER]
     missing_allowances = (
         list_grantable_from_source(request, draft.source(), identity)

@@ -9,7 +9,7 @@ from typing import cast
 import click
 
 from capabilities.rules.product import DMS
-from deployments.statements.groups import format_subject
+from deployments.statements.groups import format_subject, format_subjects
 from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.on_option import on_option
@@ -159,8 +159,7 @@ def _print_next_step(session: Session, deployment: str) -> None:
 
 def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
     for number, action in enumerate(actions, 1):
-        subjects = ", ".join(filter(None, map(format_subject, action["subject"].split(", "))))
-        step = f"{action['action']} {subjects}".rstrip()
+        step = f"{action['action']} {format_subjects(action['subject'])}".rstrip()
         out.print_line(f"{number}. {step}: {action['reason']}")
 
 

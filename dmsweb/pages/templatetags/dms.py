@@ -23,7 +23,7 @@ from capabilities.rules.statements import Statement
 from deployments.models import Deployment
 from deployments.rules.reasons import ReasonLine, read_oversize
 from deployments.selectors import describe_access_denial, visible_to
-from deployments.statements.groups import format_subject
+from deployments.statements.groups import format_subjects
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.capitals import capitalize_statement, capitalize_unless_name
@@ -148,8 +148,8 @@ def capital(sentence: object) -> str:
 @register.filter
 @stringfilter
 def subject_name(subject: str) -> str:
-    """Name the group or the service that a failed check is about."""
-    return format_subject(subject)
+    """Name the groups or services that a check or a step is about."""
+    return format_subjects(subject)
 
 
 @register.filter
@@ -338,12 +338,6 @@ def cost(value: float | None, terms: dict[str, float]) -> SafeString:
 def left(expires_at: datetime) -> float:
     """Return the length of the bar that shows the remaining lifetime."""
     return compute_lifetime_bar_length(expires_at, timezone.now())
-
-
-@register.filter
-def time_in(did: str, times: dict[str, datetime]) -> datetime | None:
-    """Return the time that belongs to a DID, if there is one."""
-    return times.get(did)
 
 
 @register.filter

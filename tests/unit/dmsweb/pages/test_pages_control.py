@@ -29,7 +29,7 @@ def test_plan_is_shown_below_the_editor_without_deploying(people):
     text = page.content.decode()
     assert page.status_code == 200
     assert "can be placed now" in text
-    assert "here.one needs" in text
+    assert "one needs" in text and "here.one" not in text
     assert not Deployment.objects.exists()
     text = (
         people.client("bob")
