@@ -36,9 +36,9 @@ from node.statements.resources import GpuRecovered
 from workers.executors.base import ExecutorError
 from workers.executors.docker.nvidia import list_device_ids
 from workers.executors.docker.self_test import TrialError, find_gpu_problem
-from workers.probes.boot import detect_last_resume
 from workers.probes.cuda_health import run_test_computation
 from workers.probes.wsl import is_wsl
+from workers.runtime.boot import detect_last_resume
 
 logger = logging.getLogger(__name__)
 # The ends that a dead driver can cause, unlike an exceeded limit.

@@ -45,6 +45,7 @@ from dmsweb.client.follower import (
 )
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import retry_during_outage
+from workers.runtime.boot import is_machine_shutting_down
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
 SHUTDOWN_REQUEST_S = 10.0
@@ -53,7 +54,7 @@ LATE_RESULTS_S = 600.0
 
 
 class StopPolicy(Enum):
-    """Which of Ctrl-C, SIGTERM, SIGHUP and the timeout stop the job. The others only end the following."""
+    """Which of Ctrl-C, SIGTERM, a hangup and the timeout stop the job. The others only end the following."""
 
     ALL = auto()
     NOT_HANGUP = auto()
@@ -65,6 +66,11 @@ class _Detach(BaseException):
 
     def __init__(self, code: int) -> None:
         self.code = code
+
+
+def _is_hangup(number: int) -> bool:
+    """Say whether a signal means that the terminal goes away. A shutdown sends SIGTERM before it closes terminals."""
+    return number == signal.SIGHUP or (number == signal.SIGTERM and is_machine_shutting_down())
 
 
 def format_attach_command(deployment_id: str, mappings: Sequence[ResultMapping]) -> str:
@@ -241,7 +247,7 @@ class RunWatcher:
                 discard_writes(descriptor)
         if self._is_detached or (self._stop_code and number != signal.SIGINT):
             return
-        if number == signal.SIGHUP and self._stop_policy is StopPolicy.NOT_HANGUP:
+        if self._stop_policy is StopPolicy.NOT_HANGUP and _is_hangup(number):
             # The time limit and the input depend on this process, so it then goes on without its terminal.
             if self._timeout_s is None and not (self._feeder and self._feeder.is_sending):
                 self._detach(BY_SIGNAL + number)

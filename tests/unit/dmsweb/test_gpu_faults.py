@@ -21,8 +21,8 @@ from tests.support.deployments import factories
 from tests.support.gpus.machines import GAMING_PC, MACHINES, RTX_4090, Machine
 from tests.support.web.gpu_pc import list_cards, make_job
 from workers.executors.base import ExecutorError
-from workers.probes import boot
 from workers.runner.gpu_faults import GpuWatch, examine_gpus_after, list_attempts_on, require_working_gpus
+from workers.runtime import boot
 
 pytestmark = pytest.mark.slow
 CUDA_OUT_OF_MEMORY, CUDA_UNKNOWN_ERROR = 2, 999

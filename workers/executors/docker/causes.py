@@ -36,7 +36,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.job_init.rules import JOB_WITHOUT_INIT
 from workers.executors.docker.rules.documents import Container
 from workers.executors.docker.rules.state import get_allocation_type, parse_engine_time
-from workers.probes.boot import find_last_shutdown_time, is_machine_shutting_down, read_boot_time
+from workers.runtime.boot import find_last_shutdown_time, is_machine_shutting_down, read_boot_time
 
 
 class ExitCauseStore:

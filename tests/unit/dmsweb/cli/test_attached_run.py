@@ -53,6 +53,7 @@ def start(link: FlakyLink, tmp_path: Path) -> Iterator[Start]:
         "DMS_TOKEN": "token",
         "DMS_HOME": str(tmp_path),
         "PYTHONPATH": str(ROOT),
+        "PATH": str(tmp_path / "bin"),
     }
 
     def reset_signals() -> None:
@@ -106,6 +107,21 @@ def test_only_sighup_detaches_and_leaves_the_job_running(
     process.send_signal(number)
     code, errors = finish(process)
     assert (code, "shutdown" in site.calls, ATTACH in errors) == (128 + number, stops, not stops)
+
+
+@pytest.mark.parametrize(("state", "stops"), [("running", True), ("stopping", False)])
+def test_sigterm_of_a_shutdown_leaves_a_training_running(
+    site: ScriptedSite, start: Start, tmp_path: Path, state: str, stops: bool
+) -> None:
+    systemctl = tmp_path / "bin/systemctl"
+    systemctl.parent.mkdir()
+    systemctl.write_text(f"#!/bin/sh\necho {state}\n")
+    systemctl.chmod(0o755)
+    process = start("run", "--gpu", "1", "alpine", "true")
+    assert read_line(process.stdout) == "first"
+    process.terminate()
+    code, errors = finish(process)
+    assert (code, "shutdown" in site.calls, ATTACH in errors) == (143, stops, not stops)
 
 
 def test_suggested_attach_command_keeps_the_results_option(start: Start, tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from workers.executors.docker.causes import (
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.job_init.rules import JOB_WITHOUT_INIT, parse_stop_signal
 from workers.executors.docker.rules.documents import Container
-from workers.probes.boot import find_last_shutdown_time, read_boot_time
+from workers.runtime.boot import find_last_shutdown_time, read_boot_time
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
