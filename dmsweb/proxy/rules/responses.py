@@ -79,6 +79,8 @@ def parse_response_head(data: bytes) -> ResponseHead:
     headers = [(name, b" ".join(filter(None, parts))) for name, parts in fields]
     options = split_header_lowercase(headers, b"connection")
     lasting = b"close" not in options and (first.startswith(b"HTTP/1.1") or b"keep-alive" in options)
+    # llama.cpp closes its connection after a stream of events, although it says that it keeps it.
+    lasting &= not dict(headers).get(b"content-type", b"").lower().startswith(b"text/event-stream")
     return ResponseHead(int(status[1]), headers, CORRECT_HEAD.fullmatch(data) is not None, lasting)
 
 

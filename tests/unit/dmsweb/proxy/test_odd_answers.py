@@ -82,6 +82,12 @@ def test_only_a_well_formed_response_leaves_the_connection_reusable() -> None:
     assert not read(OK[:-2], method="HEAD")[0].reusable
 
 
+@pytest.mark.parametrize(("media_type", "is_reused"), [(b"text/plain", True), (b"text/event-stream", False)])
+def test_connection_is_not_reused_after_a_stream_of_events(media_type: bytes, is_reused: bool) -> None:
+    head = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n" % media_type
+    assert read(head + b"0\r\n\r\n")[0].reusable == is_reused
+
+
 @pytest.mark.parametrize("data", REFUSED, ids=REFUSED.values())
 def test_invalid_response_is_rejected_with_a_reason(data: bytes) -> None:
     with pytest.raises(InvalidResponseError, match=REFUSED[data]):
