@@ -214,11 +214,4 @@ def _build_ledger_items(parts: Sequence[Resources]) -> list[LedgerItem]:
 
 
 def _build_not_onboarded_reason() -> Reason:
-    refusal = rules.build_not_onboarded_refusal()
-    return Reason(
-        "onboarding",
-        "machine is not offered",
-        needed="a machine that offers resources",
-        available="nothing is offered",
-        hint=refusal.hint,
-    )
+    return Reason("onboarding", "machine is not offered", hint=rules.build_not_onboarded_refusal().hint)
