@@ -29,6 +29,7 @@ def test_all_read_behaviors_without_arguments_work_on_a_lone_site(site: Site) ->
         if not entry.changes and not any(field.is_required() for field in entry.request.model_fields.values())
     ]
     behaviors.remove("/dms/node/deployment/update/plan")  # it needs one of two members
+    behaviors.remove("/public/callback")  # only another site can be called back
     routes = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())["paths"]
     lists = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
     headers = {"Authorization": f"Bearer {site.token}"}
