@@ -73,7 +73,7 @@ def test_a_failing_script_is_named(bench: Bench) -> None:
 def test_memory_bomb_ends_as_out_of_memory(bench: Bench) -> None:
     ended, _ = bench.finish("sh", "-c", "x=x; while :; do x=$x$x; done", ram_bytes=32 * MIB)
     assert ended.cause is Cause.OOM_KILLED
-    assert str(32 * MIB) in ended.detail
+    assert ended.detail == "needed more memory than its 32 MiB"
 
 
 def test_sandbox_may_exceed_its_reservation_up_to_its_limits(bench: Bench) -> None:
