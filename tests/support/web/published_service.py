@@ -14,7 +14,6 @@ from asgiref.sync import sync_to_async
 from deployments.access.worker_interfaces import OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from dmsweb.asgi import application
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service_ensemble, run_until_settled, run_worker_step
@@ -80,6 +79,9 @@ class PublishedService:
 
 
 def make_visitor() -> httpx.AsyncClient:
+    # A conftest imports this module, which may be before `pytest_configure` has changed the settings.
+    from dmsweb.asgi import application
+
     return httpx.AsyncClient(transport=httpx.ASGITransport(application), base_url="http://shop.localhost")
 
 
