@@ -17,9 +17,10 @@ from dmsweb.home import Home
 
 
 def write_json(path: Path, document: Any) -> None:
-    """Replace the content of `path` atomically by the document."""
+    """Replace the content of `path` atomically by the document. Only its owner may read it, whatever the umask."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
+        temporary.touch(mode=0o600)
         temporary.write_text(json.dumps(document, indent=1) + "\n")
         temporary.replace(path)
     except OSError:
