@@ -198,7 +198,7 @@ def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
         again = {name: attempt_of(after[name], after[name].attempt) for name in expected}
         assert again["b"].why.startswith(describe_cause(cause)), again["b"].why
         others = {name: one.why for name, one in again.items() if name != "b"}
-        assert others == dict.fromkeys(others, f"with {after['b']}: {describe_cause(cause)}")
+        assert others == dict.fromkeys(others, f"with b: {describe_cause(cause)}")
         assert {attempt_of(before[name], before[name].attempt).cause for name in others} <= {"stopped"}
         in_order(before, again, {name: moment(one.started_at) for name, one in runs.items()})
 
