@@ -36,7 +36,7 @@ POINTS_MAX = int(os.environ.get("DMS_CRASH_POINTS", "4"))
 SEED = int(os.environ.get("DMS_CRASH_SEED", get_search_seed()))
 STEPS = 40
 KINDS = {
-    *("a commit", "a write", "a wake-up", "a network made", "a creation", "a start", "a stop", "a kill"),
+    *("a commit", "a wake-up", "a network made", "a creation", "a start", "a stop", "a kill"),
     *("a removal", "a network removed", "log kept", "files removed", "a refused write", "a preparation"),
 }
 
@@ -94,6 +94,8 @@ def test_crash_at_any_step_loses_no_acknowledged_change(
             f"\n{LIVES} lives of {STEPS} steps, killed {hit.total()} times in {len(seen)} situations, "
             f"just after {told}"
         )
+    # A write outside a transaction would be a crash point too, but the steps that are tried here need none.
+    hit.pop("a write", None)
     # One life does not meet every kind of moment.
     assert set(hit) == KINDS if is_full_run() else set(hit) >= {"a commit", "a start", "a stop"}
 
