@@ -16,6 +16,7 @@ from docker import DockerClient
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.storage.secret.rules.masking import SecretMasks
 from tests.integration.docker_rig import Rig, wait_for
+from tests.support.engine import skip_on_podman
 from workers.executors.base import Cause
 from workers.executors.docker.executor import STOP_REQUEST
 from workers.executors.docker.job_init import rules
@@ -256,9 +257,11 @@ def test_non_job_containers_run_their_command_without_init(
     rig: Rig, docker_client: DockerClient, changes: dict[str, Any]
 ) -> None:
     rig.run("true", **changes)
-    assert inspect_container(rig, docker_client)["Path"] == "true"
+    config = inspect_container(rig, docker_client)["Config"]
+    assert [*(config["Entrypoint"] or ()), *(config["Cmd"] or ())] == ["true"]
 
 
+@skip_on_podman("creates the missing source of a mount instead of refusing it")
 def test_job_runs_without_init_if_the_engine_cannot_see_the_init_binary(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

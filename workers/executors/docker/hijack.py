@@ -29,7 +29,8 @@ def open_hijacked_stream(
 ) -> tuple[socket.socket, bytes]:
     """Post `body` to `path`; return the connection as a stream, and the bytes already read from it."""
     client = engine.client()
-    content = json.dumps(body).encode()
+    # An attach has no body. Podman would pass even `{}` to the container as its input.
+    content = json.dumps(body).encode() if body else b""
     head = (
         f"POST /v{client.api_version}{path} HTTP/1.1\r\nHost: engine\r\nConnection: Upgrade\r\n"
         f"Upgrade: tcp\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n"
