@@ -23,4 +23,4 @@ def test_every_task_finishes_once_and_no_service_stays_down():
         )
     running = sorted(job.rows.id for node in homes.nodes.values() for job in node.executions.values())
     assert running == [service.rows.id for service in homes.services]
-    assert {(service.rows.status, service.rows.reason) for service in homes.services} == {("Running", "")}
+    assert {(service.rows.status, service.rows.reason) for service in homes.services} == {("Running", None)}
