@@ -8,10 +8,12 @@ Memory is the PSS of all processes of one site, while the other is down. A site 
 because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
 work, Celery's event loop and, in a pool, libp2p.
 
-    ratio to release 0.4   alone                 pooled
-    processor time         0.36, above the bar   0.49
-    disk writes            0.27                  0.43
-    memory                 0.84
+    ratio to release 0.5   alone                  pooled
+    processor time         1.02                   1.01
+    disk writes            1.32, above the bar    0.96
+    memory                 1.151, above the bar
+
+Release 0.5 saved about 20 MB by hiding optional modules from libraries.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 All four sites run at the same time in the homes of a test-bed, and are onboarded. `DMS_BENCH_WATCH_S` sets for how long
 they are watched.
 
-It needs root. The ratio is 0.86 for processor time, and 1.146 for memory.
+It needs root. The ratio is 0.88 for processor time, and 1.24 for memory.
 """
 
 from __future__ import annotations
