@@ -247,10 +247,12 @@ class RunWatcher:
                 discard_writes(descriptor)
         if self._is_detached or (self._stop_code and number != signal.SIGINT):
             return
-        if self._stop_policy is StopPolicy.NOT_HANGUP and _is_hangup(number):
-            # The time limit and the input depend on this process, so it then goes on without its terminal.
-            if self._timeout_s is None and not (self._feeder and self._feeder.is_sending):
-                self._detach(BY_SIGNAL + number)
+        # The time limit and the input depend on this process.
+        is_needed = self._timeout_s is not None or (self._feeder and self._feeder.is_sending)
+        if self._stop_policy is StopPolicy.NOT_HANGUP and not is_needed and _is_hangup(number):
+            self._detach(BY_SIGNAL + number)
+        elif self._stop_policy is StopPolicy.NOT_HANGUP and number == signal.SIGHUP:
+            return  # go on without the terminal
         elif self._stop_code or self._stop_policy is StopPolicy.NONE or not self._is_following:
             self._detach(BY_SIGNAL + number)
         elif number == signal.SIGINT:

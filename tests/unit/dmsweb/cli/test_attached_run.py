@@ -109,15 +109,18 @@ def test_only_sighup_detaches_and_leaves_the_job_running(
     assert (code, "shutdown" in site.calls, ATTACH in errors) == (128 + number, stops, not stops)
 
 
-@pytest.mark.parametrize(("state", "stops"), [("running", True), ("stopping", False)])
+@pytest.mark.parametrize(
+    ("state", "options", "stops"),
+    [("running", (), True), ("stopping", (), False), ("stopping", ("--timeout", "600"), True)],
+)
 def test_sigterm_of_a_shutdown_leaves_a_training_running(
-    site: ScriptedSite, start: Start, tmp_path: Path, state: str, stops: bool
+    site: ScriptedSite, start: Start, tmp_path: Path, state: str, options: tuple[str, ...], stops: bool
 ) -> None:
     systemctl = tmp_path / "bin/systemctl"
     systemctl.parent.mkdir()
     systemctl.write_text(f"#!/bin/sh\necho {state}\n")
     systemctl.chmod(0o755)
-    process = start("run", "--gpu", "1", "alpine", "true")
+    process = start("run", "--gpu", "1", *options, "alpine", "true")
     assert read_line(process.stdout) == "first"
     process.terminate()
     code, errors = finish(process)
