@@ -214,4 +214,5 @@ def _build_ledger_items(parts: Sequence[Resources]) -> list[LedgerItem]:
 
 
 def _build_not_onboarded_reason() -> Reason:
-    return Reason("onboarding", "machine is not offered", hint=rules.build_not_onboarded_refusal().hint)
+    hint = rules.build_not_onboarded_refusal().hint
+    return Reason("onboarding", "machine is not offered", needed="an offer", available="none", hint=hint)
