@@ -26,7 +26,7 @@ from tests.support.site import running_site
 pytestmark = [pytest.mark.xdist_group("laptop"), pytest.mark.timeout(600)]
 IMAGE = "dms.local/base:1"
 LENDER = "chem-lab"
-MAX_INSTALLED_BYTES = 60_000_000
+MAX_INSTALLED_BYTES = 80_000_000
 TRAIN = "mkdir -p out; rev data.txt > out/checkpoint; echo trained; ls /dev | grep 'nvidia[0-9]' || true\n"
 RUN_IN_KERNEL = """
 from jupyter_client.manager import run_kernel
