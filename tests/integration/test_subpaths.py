@@ -52,15 +52,15 @@ def test_a_container_works_in_its_subpath_and_its_removal_leaves_the_files(
     ended, text = rig.run("sh", "-c", "touch /www/new /linked/x; ls /linked", mounts=(public, linked))
     assert sorted(text.splitlines()) == ["index", "new", "touch: /linked/x: Read-only file system"]
     assert results(rig, ended.execution_id) == ["www", "www/index", "www/new"]
-    mounted = docker_client.containers.get(format_container_name(rig.node, ended.execution_id)).attrs[
-        "Mounts"
-    ]
+    container = docker_client.containers.get(format_container_name(rig.node, ended.execution_id))
+    volume_names = {mount["Name"] for mount in container.attrs["Mounts"] if mount["Type"] == "volume"}
+    assert len(volume_names) == 2
     rig.docker.rescue_volumes(
         ended.execution_id, lambda paths: pytest.fail(f"{paths} are copied"), lambda: None
     )
     rig.docker.remove(ended.execution_id)
     assert (public.source / "site/public/new").exists()
-    assert {one["Name"] for one in mounted}.isdisjoint(one.name for one in docker_client.volumes.list())
+    assert volume_names.isdisjoint(volume.name for volume in docker_client.volumes.list())
     assert not docker_client.containers.list(all=True, filters={"label": f"dms.node={rig.node}"})
 
 
