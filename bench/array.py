@@ -5,7 +5,7 @@ the program `nomad` on PATH. DMS_BENCH_TASKS sets the count, and DMS_BENCH_FIGUR
 
 `array-nomad` times `--array 1-500%20` of a task that prints a line, from the request to the last `die`. It takes 10 to
 20 minutes, and `bench.nomad` describes the conditions. `array-list` requests Home, two pages of the list and its REST
-resource: 111 ms beside 10,000 waiting tasks, and 108 ms beside 10.
+resource: 113 ms beside 10,000 waiting tasks, and as long beside 10.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ The floor is the same with 10 deployments, in the same run. Each request finds S
 connection is a new one. `queries` is how many queries the one that takes most of them makes; it must not grow.
 
     the slowest way   10 deployments   10,000 deployments
-    REST API          24 ms            47 ms
-    admin             56 ms            69 ms
+    REST API          25 ms            54 ms
+    admin             54 ms            70 ms
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ nothing that an earlier one has stored helps. `DMS_BENCH_RESUME_MIB` sets the si
 `DMS_BENCH_FIGURES=resume-stop` measures only that interruption.
 
 It needs root. After a boot, the time begins when the lender's site is ready. The lender's traffic stays below 0.2 MiB,
-and the peak memory of its site (390 to 423 MiB) below that after ordinary starts (475 MiB).
+and the peak memory of its site (430 to 464 MiB) below that after ordinary starts (529 MiB).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ With `DMS_BENCH_TRANSPORT=iroh`, the sites are in two homes with a slow line bet
 That needs root, and HTTPS is unreachable there. A dataset is then as fast as an upload.
 
 The receiver stores verified chunks first, and then writes the files from them. That second step takes about 40 % of its
-processor time. No process grows by more than 23 MiB on the loopback, or 5 MiB between homes.
+processor time. No process grows by more than 20 MiB on the loopback, or 8 MiB between homes.
 """
 
 from __future__ import annotations
