@@ -36,6 +36,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
+from tests.support.random_words import strip_random_words
 from tests.support.require import require
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -243,7 +244,7 @@ def test_the_command_writes_a_private_file_and_sends_only_the_public_key(
     )
     assert scene.admitted() == {public.stdout.strip()}
     assert private not in str(command) and file.stat().st_mode & 0o077 == 0
-    assert "Endpoint = lab.example:40000" in text and "DNS" not in text
+    assert "Endpoint = lab.example:40000" in text and "DNS" not in strip_random_words(text)
 
 
 def test_a_command_that_fails_leaves_no_computer_and_no_file(

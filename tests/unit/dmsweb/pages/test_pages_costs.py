@@ -106,7 +106,7 @@ def test_a_person_sees_only_their_own_spending(people, lab, by):
     signed(people, lab)
     browser = people.client("bob")
     for more in ({}, {"site": lab.did}):
-        text = browser.get("/costs/", {"by": by, **more}).text
+        text = strip_random_words(browser.get("/costs/", {"by": by, **more}).text)
         assert "3.00 EUR" in text
         assert [one for one in ("USD", "of-alice", "guest", "10.00", "9.00", "<b>x") if one in text] == []
     table = saved(browser.get("/costs/", {"by": by, "as": "csv"}))

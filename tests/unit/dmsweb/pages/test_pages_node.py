@@ -26,6 +26,7 @@ from node.outside import OUTSIDE
 from node.workers.selectors import compute_node_state
 from tests.support.deployments.factories import GIB
 from tests.support.node.hardware import make_node
+from tests.support.random_words import strip_random_words
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +71,7 @@ def test_the_node_page_shows_ledger_ports_and_events(people):
         assert "0.5 of 2 cores in use" in overview and ">hello<" not in overview
     stranger = people.client("charlie").get(path, {"tab": "work"}).content.decode()
     assert ">hello<" not in stranger
-    assert "20000" not in stranger
+    assert "20000" not in strip_random_words(stranger)
 
 
 def test_node_page_without_an_offer_explains_onboarding(people):
