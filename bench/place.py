@@ -4,7 +4,7 @@ The floor is the same three containers started at once by `docker run -d`, one o
 It lacks the private network that the sites build between them. `place-one` needs none: it is one container on one other
 site, beside `docker run -d` on that site's engine. DMS_BENCH_FIGURES=place-one measures only that, with two sites.
 
-The three containers run after 7.8 s, and the floor is 0.87 s.
+The three containers run after 3.9 s, and the floor is 0.49 s.
 """
 
 from __future__ import annotations
