@@ -13,7 +13,7 @@ from typing import Any, Final
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
-from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT
+from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT, OFFER
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
@@ -160,17 +160,16 @@ class SingleTask:
         return posixpath.normpath(posixpath.join(FOLDER, self.workdir))
 
     def _make_resources(self) -> dict[str, object]:
-        cpu: dict[str, object] = {"cores": CPU if self.cpu is None else self.cpu}
-        ram = {"size": RAM if self.ram is None else self.ram}
-        disk = {"size": self.disk} | ({LIMIT: FREE} if self.uses_free_disk else {})
-        resources: dict[str, object] = {"cpu": cpu, "ram": ram, "disk": disk}
-        if gpus := parse_gpus(self.gpus):
+        """Return the resources. A given amount is also the limit; otherwise it may use what other work leaves."""
+        gpus = parse_gpus(self.gpus)
+        default_ram = RAM_WITH_GPU if gpus else RAM
+        resources: dict[str, object] = {
+            "cpu": {"cores": CPU, LIMIT: OFFER} if self.cpu is None else {"cores": self.cpu},
+            "ram": {"size": default_ram, LIMIT: OFFER} if self.ram is None else {"size": self.ram},
+            "disk": {"size": self.disk} | ({LIMIT: FREE} if self.uses_free_disk else {}),
+        }
+        if gpus:
             resources["gpus"] = gpus
-            # Unless it names its amounts, work with a GPU may use what other work leaves.
-            if self.cpu is None:
-                cpu.update(limit="offer")
-            if self.ram is None:
-                ram.update(size=RAM_WITH_GPU, limit="offer")
         return resources
 
 

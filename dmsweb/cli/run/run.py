@@ -86,14 +86,18 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--cpus",
     "cpu",
     type=FiniteNumber(),
-    help=f"Number of cores. Default: {CPU}; with a GPU, it may also use idle cores.",
+    help=f"Number of cores, reserved and at most. Default: reserve {CPU}, and also use idle cores.",
 )
 @click.option(
-    "--ram", help=f"Memory; a bare number is GiB. Default: {RAM}, or at least {RAM_WITH_GPU} with a GPU."
+    "--ram",
+    help="Memory, reserved and at most; a bare number is GiB. "
+    f"Default: reserve {RAM}, or {RAM_WITH_GPU} with a GPU, and also use free memory.",
 )
 @click.option("--memory", "-m", type=DockerSize(), help="Memory in Docker's notation, such as 512m.")
 @click.option(
-    "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. Its content counts as memory."
+    "--shm-size",
+    type=DockerSize(),
+    help="Size of /dev/shm, such as 2g. Default: half of the memory limit. Its content counts as memory.",
 )
 @click.option("--workdir", "-w", default="", metavar="DIR", help="Working directory inside the container.")
 @click.option("--user", "-u", default="", help="User inside the container; default: the image's user.")

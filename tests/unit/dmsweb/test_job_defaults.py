@@ -56,12 +56,27 @@ def test_job_without_a_disk_size_may_use_free_disk(submitted: Any, disk: str | N
         assert spec.workload.environment == (UNBUFFERED,)
 
 
+@pytest.mark.parametrize(
+    ("amounts", "elastic"), [({}, {"cpu", "ram"}), ({"cpu": 2}, {"ram"}), ({"ram": "1GiB"}, {"cpu"})]
+)
+def test_job_may_use_what_is_idle_unless_it_names_the_amount(
+    submitted: Any, amounts: dict[str, Any], elastic: set[str]
+) -> None:
+    run_detached(*(f"--{name}={amount}" for name, amount in amounts.items()))
+    from_command = submitted()
+    Client(URL, "t").run("image", "true", **amounts)
+    for resources in (from_command.resources, submitted().resources):
+        assert {name for name, part in resources.details.items() if part["limit"] == "offer"} == elastic
+        assert resources.cpu_centicores == (200 if "cpu" in amounts else 50)
+        assert resources.ram_bytes == (1 << 30 if "ram" in amounts else 256 << 20)
+
+
 def test_site_of_an_earlier_release_gets_a_fixed_disk(
     submitted: Any, caller: dict[str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     del caller["release"]
     run_detached()
-    assert submitted().resources.details == {}
+    assert "disk" not in submitted().resources.details
     assert "may write only 512MiB; --disk gives it more" in capsys.readouterr().err
 
 

@@ -20,10 +20,10 @@ pytestmark = pytest.mark.slow
 GIB = 1 << 30
 
 
-def start_job(scene: Scene) -> Allocation:
+def start_job(scene: Scene, ram: str | None = None) -> Allocation:
     """Start a job as `run` makes it, with a time limit that is not in its text."""
     task = SingleTask(
-        executor="docker", image="train", command=["go"], cpu=None, ram=None, disk="1", uses_free_disk=True
+        executor="docker", image="train", command=["go"], cpu=None, ram=ram, disk="1", uses_free_disk=True
     )
     scene.key = scene.ask("new", Ensemble=render_valid_ensemble(task), MaxRuntimeSeconds=43_200)["EnsembleID"]
     deployment_advance(scene.key)
@@ -32,10 +32,13 @@ def start_job(scene: Scene) -> Allocation:
     return job
 
 
-def test_job_that_ran_out_of_memory_restarts_with_more_memory(scene: Scene) -> None:
-    factories.report_ended(start_job(scene), "oom_killed", 137)
+@pytest.mark.parametrize(("ram", "suggested"), [("256MiB", "512MiB"), (None, "SIZE")])
+def test_job_that_ran_out_of_memory_restarts_with_more_memory(
+    scene: Scene, ram: str | None, suggested: str
+) -> None:
+    factories.report_ended(start_job(scene, ram), "oom_killed", 137)
     deployment_advance(scene.key)
-    assert f"deployments resize {scene.key[:8]} --ram 512MiB" in scene.row.reasons[0]["hint"]
+    assert f"deployments resize {scene.key[:8]} --ram {suggested}" in scene.row.reasons[0]["hint"]
 
     assert scene.ask("update/plan", ID=scene.key, Limits={"RAMBytes": GIB})["Changed"]
     assert scene.ask("update/resize", ID=scene.key, Limits={"RAMBytes": GIB})["Version"] == 2
