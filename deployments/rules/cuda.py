@@ -17,7 +17,13 @@ DISABLE_REQUIRE: Final = "NVIDIA_DISABLE_REQUIRE"
 # Blackwell, as in the RTX 50 series, is the generation after this compute capability.
 LAST_CAPABILITY_BEFORE_BLACKWELL: Final = "9.0"
 FIRST_CUDA_FOR_BLACKWELL: Final = (12, 8)
-FIRST_CAPABILITY_OF_CUDA_13: Final = "7.5"
+# The RTX 20 series, and the V100 before it. The GTX 10 series has 6.1.
+TURING: Final = "7.5"
+VOLTA: Final = "7.0"
+# See TORCH_CUDA_ARCH_LIST in PyTorch's `.ci/manywheel`: later builds begin with Turing, or in 2.8 to 2.10 with Volta.
+LAST_TORCH_CUDA_BEFORE_TURING: Final = (12, 6)
+_TORCH_WITH_VOLTA: Final = ((2, 8), (2, 9), (2, 10))
+_TORCH_VERSION: Final = re.compile(r"torch[-:]v?(2\.[0-9]+)")
 _IN_NAME: Final = re.compile(r"\b(?:cuda[-:]?(1[0-9])(?:\.([0-9]{1,2}))?|cu(?:da)?(1[0-9])([0-9]))\b")
 _IN_VARIABLE: Final = re.compile(r"(?:CUDA_VERSION=|NVIDIA_REQUIRE_CUDA=cuda>=)([0-9][0-9.]*)")
 
@@ -37,7 +43,23 @@ def find_declared_cuda(
 
 def get_min_compute_capability(cuda: tuple[int, int]) -> str:
     """Return the oldest generation that this CUDA supports; empty if it supports all cards that are still in use."""
-    return FIRST_CAPABILITY_OF_CUDA_13 if cuda[0] >= 13 else ""
+    return TURING if cuda[0] >= 13 else ""
+
+
+def find_min_compute_capability(image: str, environment: Iterable[str]) -> str:
+    """Return the oldest generation on which an image can work, by its name; empty if it has no known limit.
+
+    PyTorch's builds leave out old cards that their CUDA still supports.
+    """
+    cuda = find_declared_cuda(image, environment)
+    if cuda is None:
+        return ""
+    if limit := get_min_compute_capability(cuda):
+        return limit
+    if not _is_pytorch(image) or cuda <= LAST_TORCH_CUDA_BEFORE_TURING:
+        return ""
+    version = _TORCH_VERSION.search(image)
+    return TURING if version and parse_version(version[1]) not in _TORCH_WITH_VOLTA else VOLTA
 
 
 def predates_blackwell(cuda: tuple[int, int]) -> bool:
@@ -51,5 +73,10 @@ def find_max_compute_capability(image: str, environment: Iterable[str]) -> str:
     Many programs include PTX, which the driver compiles for newer cards. PyTorch's builds for older CUDA do not.
     """
     cuda = find_declared_cuda(image, environment)
-    is_pytorch = "torch" in image.rpartition("/")[2]
-    return LAST_CAPABILITY_BEFORE_BLACKWELL if cuda and is_pytorch and predates_blackwell(cuda) else ""
+    return (
+        LAST_CAPABILITY_BEFORE_BLACKWELL if cuda and _is_pytorch(image) and predates_blackwell(cuda) else ""
+    )
+
+
+def _is_pytorch(image: str) -> bool:
+    return "torch" in image.rpartition("/")[2]

@@ -111,6 +111,8 @@ def test_generation_of_the_card_is_matched_before_the_pull(pc):
     old_image, new_image = "pytorch:2.2.1-cuda12.1-runtime", "pytorch:2.11.0-cuda13.0-runtime"
     assert "is too new for the image's CUDA" in pc.plan(make_job("5070", image=old_image))
     assert "has compute capability 6.1" in pc.plan(make_job("1080", image=new_image))
+    assert "has compute capability 6.1" in pc.plan(make_job("1080", image="pytorch:2.11.0-cuda12.8-runtime"))
+    assert not pc.plan(make_job("1080", image="pytorch:2.11.0-cuda12.6-runtime"))
     assert not pc.plan(make_job("5070", image=old_image, environment=["NVIDIA_DISABLE_REQUIRE=1"]))
     assert not pc.plan(make_job("5070", image="nvidia/cuda:12.4.1-base"))
     assert not pc.plan(make_job("5070", image="torch:cuda12"))

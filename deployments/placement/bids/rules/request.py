@@ -10,7 +10,11 @@ from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.confinement import list_needed_allowances
-from deployments.rules.cuda import find_declared_cuda, find_max_compute_capability, get_min_compute_capability
+from deployments.rules.cuda import (
+    find_declared_cuda,
+    find_max_compute_capability,
+    find_min_compute_capability,
+)
 from deployments.rules.runtime import compute_max_duration_s
 from deployments.spec.ensemble.graph import has_early_start_condition, map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
@@ -32,7 +36,7 @@ from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, parse_allowance_name
 from node.capability.rules.money import InvalidSettingError, Money
 from node.machine.rules.engines import LINKS, SUBPATHS
-from node.machine.rules.gpus import NVIDIA
+from node.machine.rules.gpus import NVIDIA, parse_version
 from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.rules.succession import ANYBODY, Claimant
 
@@ -357,17 +361,18 @@ def derive_bid_resources(spec: AllocationSpec) -> Resources:
     This is only an early form of the check at the start, so earlier releases may ignore it.
     """
     resources = to_ledger_resources(spec.resources)
-    declared = resources.gpus and find_declared_cuda(spec.workload.image, spec.workload.environment)
+    image, environment = spec.workload.image, spec.workload.environment
+    declared = resources.gpus and find_declared_cuda(image, environment)
     if not declared or any(gpu.vendor not in ("", NVIDIA) for gpu in resources.gpus):
         return resources
     gpus = (
         replace(
             gpu,
             min_cuda=gpu.min_cuda or str(declared[0]),
-            min_compute_capability=gpu.min_compute_capability or get_min_compute_capability(declared),
-            max_compute_capability=find_max_compute_capability(
-                spec.workload.image, spec.workload.environment
+            min_compute_capability=max(
+                gpu.min_compute_capability, find_min_compute_capability(image, environment), key=parse_version
             ),
+            max_compute_capability=find_max_compute_capability(image, environment),
         )
         for gpu in resources.gpus
     )

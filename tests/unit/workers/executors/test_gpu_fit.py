@@ -13,7 +13,7 @@ from node.machine.rules.gpus import NVIDIA_HOOK
 from tests.support.nvidia import emulate_driver, make_gpu_facts
 from workers.executors.base import ExecutorError
 from workers.executors.docker.gpu import choose_gpu_options, must_avoid_toolkit
-from workers.executors.docker.rules.cuda import COMPAT_FOLDER, check_cuda
+from workers.executors.docker.rules.cuda import ANY_MINOR, COMPAT_FOLDER, check_cuda, find_torch_cuda_range
 
 
 def check_image(image, variables=(), **traits):
@@ -23,12 +23,54 @@ def check_image(image, variables=(), **traits):
 
 @pytest.mark.parametrize(
     ("image", "capability", "advice"),
-    [("pytorch:2.2.1-cuda12.1", "12.0", "CUDA 12.8 or later"), ("vllm:v1-cu130", "6.1", "for CUDA 12")],
+    [
+        ("pytorch:2.2.1-cuda12.1", "12.0", "CUDA 12.8 or later"),
+        ("vllm:v1-cu130", "6.1", "for CUDA 12.6"),
+        ("pytorch/pytorch:2.11.0-cuda12.8-cudnn9-runtime", "6.1", "needs compute capability 7.5.*CUDA 12.6"),
+        ("pytorch/pytorch:2.11.0-cuda12.8-cudnn9-runtime", "7.0", "needs compute capability 7.5"),
+        ("pytorch/pytorch:2.9.1-cuda12.8-cudnn9-runtime", "6.1", "needs compute capability 7.0"),
+        ("lab/torch:cu129", "5.2", "needs compute capability 7.0"),
+    ],
 )
 def test_image_without_kernels_for_the_gpu_is_refused(image, capability, advice):
     with pytest.raises(ExecutorError, match=advice):
         check_image(image, compute_capability=capability)
     assert not check_image(image, compute_capability="8.6").notes
+
+
+@pytest.mark.parametrize(
+    ("image", "capability"),
+    [
+        ("pytorch:2.11.0-cuda12.6", "6.1"),
+        ("pytorch:2.10.0-cuda12.8", "7.0"),
+        ("pytorch:2.11.0-cuda12.8", "7.5"),
+    ],
+)
+def test_pytorch_runs_on_the_oldest_generation_of_its_build(image, capability):
+    assert not check_image(image, compute_capability=capability).notes
+
+
+def test_newer_image_that_may_include_pytorch_runs_on_an_old_card_with_a_note():
+    (note,) = check_image("train:1", ["CUDA_VERSION=12.8.1"], compute_capability="6.1").notes
+    assert "use an image for CUDA 12.6" in note
+
+
+@pytest.mark.parametrize(
+    ("driver_cuda", "capabilities", "expected"),
+    [
+        ("13.0", ["6.1"], ((10, 0), (12, 6))),
+        ("11.4", ["6.1"], ((10, 0), (11, ANY_MINOR))),
+        ("12.4", ["8.9"], ((11, 0), (12, ANY_MINOR))),
+        ("13.1", ["12.0"], ((12, 8), (13, ANY_MINOR))),
+        ("13.0", ["12.0", "6.1"], ((12, 8), (12, 6))),
+        ("13.0", ["8.6", ""], None),
+        ("", ["8.6"], None),
+        ("13.0", [], None),
+    ],
+)
+def test_torch_builds_must_fit_the_driver_and_every_card(driver_cuda, capabilities, expected):
+    gpus = [{"vendor": "NVIDIA", "cuda": driver_cuda, "compute_capability": value} for value in capabilities]
+    assert find_torch_cuda_range(gpus) == expected
 
 
 def test_older_image_that_may_include_ptx_runs_with_a_note():

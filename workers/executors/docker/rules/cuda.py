@@ -4,22 +4,38 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from deployments.rules.cuda import (
     DISABLE_REQUIRE,
+    FIRST_CUDA_FOR_BLACKWELL,
     LAST_CAPABILITY_BEFORE_BLACKWELL,
+    LAST_TORCH_CUDA_BEFORE_TURING,
+    TURING,
+    VOLTA,
     find_declared_cuda,
     find_max_compute_capability,
+    find_min_compute_capability,
     get_min_compute_capability,
     predates_blackwell,
 )
-from node.machine.rules.gpus import NVIDIA, Gpu, normalize_gpu_vendor, parse_version
+from node.machine.rules.gpus import NVIDIA, Gpu, GpuDocument, normalize_gpu_vendor, parse_version
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 
 # Images that are built on nvidia/cuda keep a newer copy of the driver's library there.
 COMPAT_FOLDER: Final = "/usr/local/cuda/compat"
+# The first CUDA with code for a generation, by its compute capability: Blackwell, Hopper, Ampere, and all before.
+_FIRST_CUDA: Final = {(10, 0): FIRST_CUDA_FOR_BLACKWELL, (9, 0): (11, 8), (8, 0): (11, 0), (0, 0): (10, 0)}
+# A driver runs all minor versions of its major version. This stands for the last one, which is not known yet.
+ANY_MINOR: Final = 99
+
+
+class CudaRange(NamedTuple):
+    """Versions of CUDA as (major, minor), including both ends. It is empty if `oldest` is after `newest`."""
+
+    oldest: tuple[int, int]
+    newest: tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +45,19 @@ class CudaFit:
     environment: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     hidden_folder: str = ""
+
+
+def find_torch_cuda_range(gpus: Sequence[GpuDocument]) -> CudaRange | None:
+    """Return the CUDA of PyTorch's builds that can use all GPUs of a request; None if their traits are unknown."""
+    traits = [Gpu.parse(document).traits for document in gpus]
+    if not traits or not all(card.cuda and card.compute_capability for card in traits):
+        return None
+    capabilities = [parse_version(card.compute_capability) for card in traits]
+    oldest = next(cuda for capability, cuda in _FIRST_CUDA.items() if max(capabilities) >= capability)
+    newest = (parse_version(traits[0].cuda)[0], ANY_MINOR)
+    if min(capabilities) < parse_version(TURING):
+        newest = min(newest, LAST_TORCH_CUDA_BEFORE_TURING)
+    return CudaRange(oldest, newest)
 
 
 def check_cuda(request: ExecutionRequest, image_environment: Sequence[str]) -> CudaFit:
@@ -70,15 +99,26 @@ def _check_driver(
 
 
 def _check_generation(request: ExecutionRequest, declared: tuple[int, int], gpu: Gpu) -> str:
-    """Return a note if the card may be too new for the image. Raise ExecutorError if the two cannot work together."""
+    """Return a note if the image may lack code for the card. Raise ExecutorError if it certainly does."""
     if not gpu.traits.compute_capability:
         return ""
     capability = parse_version(gpu.traits.compute_capability)
-    gap = f"{_describe_image(declared)}, which has no code for {gpu.kind}"
-    if capability < parse_version(get_min_compute_capability(declared)):
-        raise _build_refusal(f"{gap}; use an image for CUDA 12")
+    limit = get_min_compute_capability(declared) or find_min_compute_capability(
+        request.workload.image, request.workload.environment
+    )
+    if capability < parse_version(limit):
+        raise _build_refusal(
+            f"{_describe_image(declared)}, and needs compute capability {limit}, but {gpu.kind} has "
+            f"{gpu.traits.compute_capability}; use an image for CUDA 12.6"
+        )
+    if capability < parse_version(VOLTA) and declared > LAST_TORCH_CUDA_BEFORE_TURING:
+        return (
+            f"{_describe_image(declared)}, for which PyTorch has no code for {gpu.kind}: "
+            "if the program fails with `no kernel image is available`, use an image for CUDA 12.6"
+        )
     if capability <= parse_version(LAST_CAPABILITY_BEFORE_BLACKWELL) or not predates_blackwell(declared):
         return ""
+    gap = f"{_describe_image(declared)}, which has no code for {gpu.kind}"
     advice = "use an image for CUDA 12.8 or later"
     if find_max_compute_capability(request.workload.image, request.workload.environment):
         raise _build_refusal(f"{gap}; {advice}")
