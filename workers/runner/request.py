@@ -20,6 +20,7 @@ from deployments.rules.confinement import list_execution_violations
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.statements.service_notices import DefaultRightsWithdrawn
+from deployments.storage.cache.selectors import has_cache
 from deployments.storage.image.retention import record_instance_image, resolve_pinned_image
 from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.firewall.rules.egress import Egress, Reach
@@ -30,6 +31,7 @@ from workers.images.maintenance import describe_image_space_problem
 from workers.network.firewall.watch import require_verified_firewall
 from workers.runner.job import InstanceWork
 from workers.runner.proxies import get_proxy_grant
+from workers.storage.cache.folders import get_cache_folder
 from workers.storage.volume.folders import get_owner_folder, prepare_volume_mounts
 from workers.storage.volume.limits import compute_allocation_limits
 from workers.storage.volume.machine_user import apply_machine_user
@@ -116,6 +118,9 @@ def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> Wo
         gpus=tuple(gpu.document() for gpu in granted.gpus),
         ports=allocation.bindings,
         mounts=mounted,
+        cache=get_cache_folder(home, allocation.storage_owner_key, workload.user)
+        if has_cache(allocation)
+        else None,
         image=resolve_pinned_image(allocation),
         dns_name=allocation.dns_name,
         naming=build_instance_names(spec, allocation.dns_name),

@@ -40,10 +40,12 @@ LINE_MAX: Final = 1 << 29
 FILES_VOLUME: Final = ".files"
 # The same for the caches of the owner's builds.
 CACHES_VOLUME: Final = ".build-caches"
+# The same for the cache of a person's jobs.
+JOB_CACHE_VOLUME: Final = ".job-cache"
 # The same for the originals of the owner's datasets, and for the copies that a node has fetched for a site.
 DATASETS_VOLUME, COPIES_VOLUME = ".datasets", ".dataset-copies"
 # The site fills these volumes itself, and no ensemble can name one.
-MANAGED_VOLUMES: Final = (FILES_VOLUME, CACHES_VOLUME, DATASETS_VOLUME, COPIES_VOLUME)
+MANAGED_VOLUMES: Final = (FILES_VOLUME, CACHES_VOLUME, JOB_CACHE_VOLUME, DATASETS_VOLUME, COPIES_VOLUME)
 
 ChunkLoader = Callable[[str], bytes]
 

@@ -37,7 +37,14 @@ from workers.executors.docker.rules.limits import (
 )
 from workers.executors.docker.rules.selinux import relabel_binds
 from workers.executors.docker.rules.state import strip_runtime_prefixes
-from workers.executors.docker.starting import initial_files, network_connections, subpaths, updates, volumes
+from workers.executors.docker.starting import (
+    initial_files,
+    job_cache,
+    network_connections,
+    subpaths,
+    updates,
+    volumes,
+)
 from workers.executors.docker.starting.file_copier import ContainerFileCopier
 from workers.executors.docker.starting.resumptions import (
     FILES_LOST,
@@ -51,6 +58,7 @@ from workers.images.platforms import choose_image_platform, inspect_image_for_pl
 from workers.network.bridges import NetworkPool
 from workers.network.names.duplicate_networks import is_ambiguous_network_error
 from workers.probes.ports import describe_busy_ports
+from workers.storage.cache.rules import CACHE_PATH
 
 logger = logging.getLogger(__name__)
 APPEAR_TRIES = 100
@@ -106,6 +114,7 @@ class ContainerLaunch:
         self._home = home
         self._job_init_files = job_init_files
         self._can_mount_job_init = True
+        self._cache = request.cache  # None once the engine has refused to mount it
         self._bind_address = bind_address
         self._image_id = image_id.removeprefix(
             "sha256:"
@@ -142,6 +151,9 @@ class ContainerLaunch:
             elif self._can_mount_job_init and self._job_init_files.is_named_in(error.detail):
                 logger.warning("%s runs without the first process of jobs: %s", self._name, error.detail)
                 self._can_mount_job_init = False
+            elif self._cache and any(str(path) in error.detail for path in (self._cache.parent, CACHE_PATH)):
+                logger.warning("%s runs without a cache: %s", self._name, error.detail)
+                self._cache = None
             else:
                 raise
             self.run()
@@ -367,12 +379,23 @@ class ContainerLaunch:
             document["Labels"][NOTES] = "\n".join(warnings)
         if job_init.is_job(request):
             # This comes after the digests of a kept container, so that one of an earlier release still fits.
-            document = self._add_job_init(document)
+            document = self._add_job_init(self._add_cache(document))
         document = drop_unsupported_limits(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)
         if 0 < limit < updates.STARTING_NANO_CPUS and updates.can_limit_after_start(self._engine, request):
             document["HostConfig"]["NanoCpus"], self._nano_cpus = updates.STARTING_NANO_CPUS, limit
         self._create_document = document
+        return document
+
+    def _add_cache(self, document: NewContainer) -> NewContainer:
+        """Return the document of a job's container, with its person's cache if the engine can mount that."""
+        if not (self._cache and self._engine.is_local):
+            return document
+        image = self._fetch_image_config()
+        folder = job_cache.prepare_cache_folder(self._cache, self._request, image)
+        document = job_cache.add_cache(document, self._request, image, folder)
+        if self._engine.traits.selinux:
+            document["HostConfig"] = relabel_binds(document["HostConfig"], [str(folder)])
         return document
 
     def _add_job_init(self, document: NewContainer) -> NewContainer:

@@ -1,0 +1,1 @@
+"""The cache that each person has on each machine for their jobs: who has one, and when it is in use."""

@@ -1,0 +1,93 @@
+"""Names the folders of a person's cache, and chooses the variables that lead a job's programs there.
+
+A program gets a variable only if it finds its entries by their content or their version. Several projects have their
+files at the same path, so a cache that goes by path and time would run one project's code in another. That rules out
+PYTHONPYCACHEPREFIX, TORCH_EXTENSIONS_DIR, NUMBA_CACHE_DIR and HF_DATASETS_CACHE. XDG_CACHE_HOME and HF_HOME would move
+those too, and Hugging Face's token.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+from typing import Final
+
+CACHE_PATH: Final = PurePosixPath("/.dms/cache")
+XDG: Final = "XDG_CACHE_HOME"
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramCache:
+    """The part of the cache that one program uses.
+
+    `usual_folder` is where the program keeps these files otherwise, below the user's home. With any of the
+    `alternatives`, a job has chosen a folder itself, or expects to find files in the usual one.
+    """
+
+    variable: str
+    folder: str
+    usual_folder: str = ""
+    alternatives: tuple[str, ...] = ()
+
+
+PROGRAM_CACHES: Final = (
+    ProgramCache("UV_CACHE_DIR", "uv", ".cache/uv", (XDG,)),
+    ProgramCache("PIP_CACHE_DIR", "pip", ".cache/pip", (XDG,)),
+    ProgramCache(
+        "HF_HUB_CACHE",
+        "huggingface",
+        ".cache/huggingface/hub",
+        (XDG, "HF_HOME", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE"),
+    ),
+    ProgramCache("TORCH_HOME", "torch", ".cache/torch", (XDG,)),
+    ProgramCache("PYTORCH_KERNEL_CACHE_PATH", "torch-kernels", ".cache/torch/kernels", (XDG,)),
+    ProgramCache("TORCHINDUCTOR_CACHE_DIR", "inductor"),
+    # Inductor keeps Triton's files in its own folder, unless this variable is set.
+    ProgramCache("TRITON_CACHE_DIR", "triton", ".triton/cache", ("TRITON_HOME", "TORCHINDUCTOR_CACHE_DIR")),
+    ProgramCache("CUDA_CACHE_PATH", "cuda", ".nv/ComputeCache"),
+)
+
+
+def name_user_folder(user: str, image_id: str = "") -> str:
+    """Return the name of the folder for a container's user, which is given as `USER[:GROUP]`.
+
+    Programs close their files to other users, so users cannot share a folder. A name may mean another user in each
+    image.
+    """
+    name = user.partition(":")[0]
+    if name in ("", "root"):
+        return "0"
+    if name.isdecimal():
+        return str(int(name))
+    return f"named-{hashlib.sha256(f'{image_id} {name}'.encode()).hexdigest()[:16]}"
+
+
+def list_cache_variables(
+    environment: Iterable[str], command: Sequence[str], own_places: Collection[str]
+) -> list[str]:
+    """Return the variables to add to a job, which leave the folders alone that it has chosen itself.
+
+    `environment` has the variables of the image and the job. A shell's `command` may set more. `own_places` are the
+    paths at which the job has volumes or files.
+    """
+    variables = dict(entry.partition("=")[::2] for entry in environment)
+    home = variables.get("HOME", "")
+
+    def is_set(name: str) -> bool:
+        return name in variables or any(f"{name}=" in word for word in command)
+
+    return [
+        f"{cache.variable}={CACHE_PATH / cache.folder}"
+        for cache in PROGRAM_CACHES
+        if not any(map(is_set, (cache.variable, *cache.alternatives)))
+        and not any(_overlaps_usual_folder(PurePosixPath(place), cache, home) for place in own_places)
+    ]
+
+
+def _overlaps_usual_folder(place: PurePosixPath, cache: ProgramCache, home: str) -> bool:
+    """Say whether a path is in or above a program's usual folder, in the home of any user."""
+    homes = [home, "/root", *(["/".join(("", *place.parts[1:3]))] if place.is_relative_to("/home") else [])]
+    folders = [PurePosixPath(path, cache.usual_folder) for path in homes if path and cache.usual_folder]
+    return any(place.is_relative_to(folder) or folder.is_relative_to(place) for folder in folders)
