@@ -435,7 +435,7 @@ class Numbers(BidNumbers):
     firewall_answer_s: float = 20.0  # for a command to the watchdog
     firewall_look_s: float = 5.0
     firewall_proof_s: float = 1_800.0
-    firewall_retry_s: float = 60.0  # between two proofs of a firewall that does not hold
+    firewall_retry_s: float = 45.0  # at most, between two proofs of a firewall that does not hold
     executor_outage_s: float = 120.0  # new deployments wait so long for an engine that has just stopped
     stats_timeout_s: float = 3.0  # for one request to an engine
     stats_asked_at_once: int = 8

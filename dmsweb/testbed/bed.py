@@ -47,13 +47,14 @@ def create_testbed(
     lans: bool = False,
     hosts: int = 1,
     homes: tuple[HomeKind, ...] = (),
+    bare: bool = False,
 ) -> BedState:
     """Create a test-bed, and wait until all sites know each other; on a failure remove it and raise Refusal.
 
     `workers`: the number of worker nodes of the first site; they are onboarded if `offered`.
     `revision`: an earlier release, which the last `older` sites run.
     `transport`: https, libp2p or both. With libp2p each site joins only the first one, and the network announces them.
-    `nats`, `lans` and `hosts`: see `BedLayout`.
+    `nats`, `lans`, `hosts` and `bare`: see `BedLayout`.
     `homes`: the kind of each site's home. These sites do not know each other, and this machine cannot reach them.
     """
     requirements.require_prerequisites(
@@ -80,6 +81,7 @@ def create_testbed(
             lans,
             host_count=hosts,
             homes=homes,
+            bare=bare,
         )
     except (SetupError, ValueError) as error:
         raise Refusal("testbed_failed", str(error), status=500) from None

@@ -90,7 +90,8 @@ def start(site: MachineLayout) -> None:
         until = time.monotonic() + NUMBERS.testbed_engine_timeout_s
         while time.monotonic() < until and process.poll() is None:
             if is_responding(site):
-                _load_base_image(site)
+                if not site.is_bare:  # that site builds the image from the programs that it finds
+                    _load_base_image(site)
                 return
             time.sleep(POLL_S)
         process.kill()

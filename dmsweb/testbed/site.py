@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.processes import table
-from dmsweb.testbed import cleanup, cluster, database, engine, release
+from dmsweb.testbed import bare, cleanup, cluster, database, engine, release
 from dmsweb.testbed.network import NAMESPACES, reset_bridges_and_firewall
 from dmsweb.testbed.rules.plan import BROKER_PORT, IROH_RELAY_URL, PORT, BedLayout, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
@@ -93,6 +93,7 @@ def build_home_command(site: MachineLayout, arguments: Sequence[str]) -> list[st
         site.name,
         *RESOLVER_PREFIX,
         str(site.resolver_file),
+        *((sys.executable, "-I", bare.__file__, str(site.run / "bare")) if site.is_bare else ()),
         *(sys.executable, "-P", "-m", "dmsweb.cli", *arguments),
     ]
 
@@ -207,6 +208,7 @@ def document(plan: BedLayout, site: MachineLayout, engines: bool) -> dict[str, o
         "leads": bool(status["leads"]),
         "nat": site.nat,
         "home_kind": site.home_kind or "",
+        "bare": site.is_bare,
         "did": status["did"],
         "state": "ready" if status["ready"] else "starting" if status["running"] else "down",
         "docker": f"unix://{site.socket}" if engines else "",

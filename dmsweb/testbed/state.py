@@ -61,6 +61,7 @@ class BedState:
             "network": self.plan.network,
             "nats": dict(self.plan.nats),
             "homes": list(self.plan.homes),
+            "bare": self.plan.bare,
             "lans": self.plan.lans,
             "moved": sorted(self.plan.moved),
             "engines": self.engines,
@@ -100,6 +101,7 @@ def load(folder: Path) -> BedState | None:
         frozenset(document.get("moved", ())),
         int(document.get("hosts", 1)),
         tuple(map(HomeKind, document.get("homes", ()))),
+        bare=bool(document.get("bare")),
     )
     return BedState(
         plan,

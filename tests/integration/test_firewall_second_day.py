@@ -42,8 +42,8 @@ from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.vm import VmExecutor
 from workers.images.base import REFERENCE
-from workers.network.firewall import rules, table
-from workers.network.firewall.watch import STOPPED, FirewallWatch
+from workers.network.firewall import rules, table, verifier
+from workers.network.firewall.watch import FRESH_S, STOPPED, FirewallWatch
 
 __all__ = ["kernel_without_inet_fib", "node", "place"]
 
@@ -227,9 +227,30 @@ def test_verification_distinguishes_a_working_firewall_from_no_traffic_and_from_
     with another_firewall(node, 'iifname != "lo" ct state new drop'):
         assert node.firewall.verify() == FirewallVerification(True)
         monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
-        assert node.firewall.verify().detail == "the packets of a test guest do not pass the machine's rules"
+        assert node.firewall.verify().detail == (
+            "the machine's rules saw no packet of a test guest, whose attempt ended with: timed out"
+        )
     assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
+
+
+@pytest.mark.django_db
+def test_passing_failure_is_reported_as_seen_and_repeated_within_a_minute(
+    node: GuardedRig, settings: LazySettings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings.FIREWALL = True
+    now = 0.0
+    row, watch = make_node(), FirewallWatch(node.docker, clock=lambda: now)
+    monkeypatch.setattr(verifier, "TRIES", 1)
+    with another_firewall(node, f"tcp dport >= {verifier.PORTS.start} reject with tcp reset"):
+        watch.poll(row)
+    status = get_firewall_status(row)
+    assert status.detail == "the machine could not connect to the test's listener: Connection refused"
+    assert "nft" not in status.hint
+
+    now += FRESH_S
+    watch.poll(row)
+    assert get_firewall_status(row).state is Standing.HOLDS
 
 
 @pytest.mark.django_db

@@ -27,7 +27,9 @@ from typing import Any
 import pytest
 
 from capabilities.rules.version import RELEASE
+from dmsweb.testbed.bed import get_machine
 from dmsweb.testbed.rules.plan import IROH_RELAY_URL, BedLayout
+from dmsweb.testbed.site import build_home_command
 from dmsweb.testbed.state import load, require_running_testbed
 from tests.support import forked
 from tests.support.endpoint_guard import GUARD
@@ -83,9 +85,27 @@ class BedSite(Site):
 class HomeSite(BedSite):
     """A site in a home. It listens on the loopback of its machine, so its commands and requests run there."""
 
+    is_bare: bool = False
+
+    def build_command_line(self, *args: str) -> list[str]:
+        """Return the words that run `./dms ARGS` on its machine, where a bare one hides programs."""
+        machine = get_machine(require_running_testbed(self.home.parents[1]), self.name)
+        variables = {**self.environment, "DMS_HOME": str(self.home)}
+        return ["env", *map("=".join, variables.items()), *build_home_command(machine, args)]
+
     def cli(
         self, *args: str, check: bool = True, timeout_s: float = 120, stdin: str | None = None
     ) -> subprocess.CompletedProcess[str]:
+        if self.is_bare:
+            done = subprocess.run(
+                self.build_command_line(*args),
+                input=stdin or "",
+                capture_output=True,
+                text=True,
+                timeout=timeout_s,
+            )
+            assert done.returncode == 0 or not check, f"dms {' '.join(args)}:\n{done.stdout}\n{done.stderr}"
+            return done
         with self.inside.entered():
             return super().cli(*args, check=check, timeout_s=timeout_s, stdin=stdin)
 
@@ -180,7 +200,7 @@ def _build_site(document: dict[str, Any]) -> BedSite:
         "DMS_RELAY_URLS": IROH_RELAY_URL,
         "DOCKER_HOST": document["docker"] or "unix:///nonexistent",
     }
-    return HomeSite(Path(document["home"]), environment, **fields)
+    return HomeSite(Path(document["home"]), environment, is_bare=document["bare"], **fields)
 
 
 def _knows_address(site: BedSite, other: BedSite) -> bool:

@@ -85,6 +85,9 @@ NOT_WITH_HOMES = ("nodes", "workers", "hosts", "transport", "nat")
     help="Create one site for each KIND, with default settings and not pooled. KIND is public, upnp, nat, symmetric, "
     "no-udp, or same for the network of the site before it.",
 )
+@click.option(
+    "--bare", is_flag=True, help="With --homes: hide all programs that the README does not ask for."
+)
 def up(
     session: Session,
     nodes: int,
@@ -98,9 +101,12 @@ def up(
     nat: tuple[str, ...],
     lans: bool,
     home_kinds: str,
+    bare: bool,
 ) -> None:
     """Start the sites and wait until each is ready and knows the others."""
     homes = _parse_homes_option(home_kinds) if home_kinds else ()
+    if bare and not homes:
+        raise click.UsageError("--bare needs --homes")
     nodes = len(homes) or nodes
     try:
         revision, older = releases.parse(release) if release else ("", 0)
@@ -131,6 +137,7 @@ def up(
             lans=lans,
             hosts=hosts,
             homes=homes,
+            bare=bare,
         )
     _show_state(session, state)
 

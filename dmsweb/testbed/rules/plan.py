@@ -78,6 +78,8 @@ class MachineLayout:
     home_kind: HomeKind | None = None
     # The first machine of its local network, unless that is this one.
     neighbor: MachineLayout | None = None
+    # Its site finds only the programs that the README asks for.
+    is_bare: bool = False
 
     @property
     def lan_owner(self) -> MachineLayout:
@@ -151,7 +153,7 @@ class BedLayout:
     `network` is the /24 of its machines, empty while none is chosen. `worker_count` is the number of worker nodes of
     the first site. `nats` has the kind of NAT for each machine behind one. With `lans`, the other machines have a local
     network, too. `moved` names the machines that have their second address. The first site has `host_count`
-    hosts. `homes` is empty, or has a kind for each site.
+    hosts. `homes` is empty, or has a kind for each site. With `bare`, those sites find few programs.
     """
 
     folder: Path
@@ -163,6 +165,7 @@ class BedLayout:
     moved: frozenset[str] = frozenset()
     host_count: int = 1
     homes: tuple[HomeKind, ...] = ()
+    bare: bool = False
 
     @property
     def id(self) -> str:
@@ -236,7 +239,7 @@ class BedLayout:
         folder, run = self.folder / full, self.run / name
         is_host = self.host_count > 1 and (number == 1 or name.startswith("host"))
         machine = MachineLayout(name, number, full, address, folder, run, is_worker, nat, inner, is_host)
-        return self._place_in_home(machine) if self.homes else machine
+        return self._place_in_home(replace(machine, is_bare=self.bare)) if self.homes else machine
 
     def _place_in_home(self, machine: MachineLayout) -> MachineLayout:
         kind = self.homes[machine.number - 1]

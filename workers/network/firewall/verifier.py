@@ -7,8 +7,8 @@ must answer the machine, must not answer the guest, and the table's counter must
 from __future__ import annotations
 
 import secrets
-import uuid
-from contextlib import suppress
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,21 +24,35 @@ from workers.executors.docker.rules.documents import HostConfig
 from workers.images import base
 from workers.network.bridges import FIREWALL_TEST_LABEL, NetworkPool, format_network_name
 from workers.network.firewall.table import FirewallTable
-from workers.network.firewall.watchdog import IMAGE, build_firewall_container
+from workers.network.firewall.watchdog import IMAGE, WatchdogCommandError, build_firewall_container
 from workers.network.names.duplicate_networks import inspect_network_by_name
 
 TRIES: Final = 3
 ROLES: Final = ("listener", "guest")
 PORTS: Final = range(61_000, 65_536)  # above those that the kernel gives to clients
-# The listener serves the word, and prints it once it has answered the machine.
-LISTEN: Final = """echo $1 >/dev/shm/word; timeout 120 httpd -f -p $0 -h /dev/shm &
-for _ in $(seq 50); do timeout 2 wget -q -O - http://$0/word && break; sleep 0.1; done 2>/dev/null; echo; wait"""
-DIAL: Final = "timeout 2 wget -q -O - http://$0/word"
-# An engine may give every container the proxy of its owner.
-DIRECT: Final = ["http_proxy=", "HTTP_PROXY="]
-ENGINE_HINT: Final = (
+LIFETIME_S: Final = 120  # of containers that a killed worker has left
+CONNECTED: Final = "connected"
+# Prints one line: CONNECTED, or why it could not connect. The listener connects to itself, and then stays.
+PROBE: Final = f"""
+import socket, sys, time
+role, address = sys.argv[1], (sys.argv[2], int(sys.argv[3]))
+try:
+    listener = socket.create_server(address) if role == "listener" else None
+    client = socket.socket()
+    client.settimeout(2)
+    client.connect(address)
+except OSError as error:
+    print(error.strerror.partition(" (")[0] if error.strerror else error)
+else:
+    print({CONNECTED!r}, flush=True)
+    time.sleep({LIFETIME_S} if listener else 0)
+"""
+RETRY_HINT: Final = (
+    "The machine repeats the test within a minute. If it keeps failing, restart the container engine"
+)
+KERNEL_HINT: Final = (
     "The firewall needs Docker Engine, or Podman as root, on a Linux kernel with nftables. "
-    "Restart the engine if a program has removed its rules. Under WSL2, run in Windows: wsl --update"
+    "Under WSL2, run in Windows: wsl --update"
 )
 OTHERS_HINT: Final = "Look for a program that removes or overrules the machine's table: nft list ruleset"
 
@@ -100,54 +114,51 @@ class FirewallVerifier:
         except ExecutorError as error:
             if error.cause is Cause.ENGINE_UNREACHABLE:
                 raise
-            return FirewallVerification(False, error.detail, ENGINE_HINT)
+            hint = KERNEL_HINT if isinstance(error, WatchdogCommandError) else RETRY_HINT
+            return FirewallVerification(False, error.detail, hint)
 
     def _run_test(self) -> FirewallVerification:
-        client, token = self._engine.client(), uuid.uuid4().hex
+        client = self._engine.client()
         self._networks.add(self._network, {FIREWALL_TEST_LABEL: "1"}, internal=False)
         with self._table.hold_lock():
             self._table.load()
         gateway = inspect_network_by_name(client, self._network)["IPAM"]["Config"][0]["Gateway"]
-        target = f"{gateway}:{secrets.choice(PORTS)}"
+        address = (gateway, str(secrets.choice(PORTS)))
         # Podman makes a bridge only for a running container.
-        guest = self._start("guest", self._network, "sleep 120")
-        listener = self._start("listener", "host", LISTEN, target, token)
-        lines = client.logs(listener, stream=True, follow=True)
-        try:
-            responds = token.encode() in next(lines, b"")
-        finally:
-            lines.close()
-        if not responds:
-            return FirewallVerification(
-                False, f"the test's listener at {target} does not answer the machine itself", OTHERS_HINT
-            )
+        guest = self._start("guest", self._network, ["sleep", str(LIFETIME_S)])
+        listener = self._start("listener", "host", _build_probe_command("listener", address))
+        with closing(client.logs(listener, stream=True, follow=True)) as chunks:
+            outcome = _read_outcome(chunks)
+        if outcome != CONNECTED:
+            detail = f"the machine could not connect to the test's listener: {outcome}"
+            return FirewallVerification(False, detail, RETRY_HINT)
         with self._table.hold_lock():
             before = self._table.watchdog.count_refused_packets()
-        if token.encode() in client.exec_start(client.exec_create(guest, ["sh", "-c", DIAL, target])["Id"]):
+        probe = client.exec_create(guest, _build_probe_command("guest", address))
+        outcome = _read_outcome([client.exec_start(probe["Id"])])
+        if outcome == CONNECTED:
             return FirewallVerification(False, "a test guest has reached this machine", OTHERS_HINT)
         with self._table.hold_lock():
             if self._table.watchdog.count_refused_packets() <= before:
-                return FirewallVerification(
-                    False, "the packets of a test guest do not pass the machine's rules", OTHERS_HINT
+                detail = (
+                    f"the machine's rules saw no packet of a test guest, whose attempt ended with: {outcome}"
                 )
+                return FirewallVerification(False, detail, OTHERS_HINT)
         return FirewallVerification(True)
 
-    def _start(self, role: str, network: str, *script: str) -> str:
+    def _start(self, role: str, network: str, command: list[str]) -> str:
         client, name = (
             self._engine.client(),
             format_container_name(self._node_did, f"{FIREWALL_TEST_LABEL} {role}"),
         )
         self._remove(role)
         host: HostConfig = {"NetworkMode": network, "LogConfig": {"Type": "json-file"}}
-        spec = build_firewall_container(
-            self._engine, self._node_did, base.REFERENCE, ["sh", "-c", *script], **host
-        )
-        spec["Env"] = DIRECT
+        spec = build_firewall_container(self._engine, self._node_did, base.WITH_PYTHON, command, **host)
         try:
             client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
         except ImageNotFound:
             with hold_file_lock(self._image_lock):
-                base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s)
+                base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON)
             client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
         client.start(name)
         return name
@@ -156,3 +167,18 @@ class FirewallVerifier:
         with suppress(NotFound):
             name = format_container_name(self._node_did, f"{FIREWALL_TEST_LABEL} {role}")
             self._engine.client().remove_container(name, force=True)
+
+
+def _build_probe_command(role: str, address: tuple[str, str]) -> list[str]:
+    return ["python3", "-ISc", PROBE, role, *address]
+
+
+def _read_outcome(chunks: Iterable[bytes]) -> str:
+    """Return CONNECTED as soon as a probe prints it, and otherwise its last line, wherever the chunks end."""
+    lines: list[str] = []
+    output = b""
+    for chunk in chunks:
+        output += chunk
+        if CONNECTED in (lines := output.decode(errors="replace").strip().splitlines()):
+            return CONNECTED
+    return lines[-1] if lines else "it printed nothing"

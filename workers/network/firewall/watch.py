@@ -52,6 +52,7 @@ class FirewallWatch:
         self._due = 0.0  # the time of the next proof
         self._quiet_until = 0.0  # the timeline hears of no further tampering before
         self._failures = 0
+        self._retry_s = 0.0  # the pause after the last failed proof
 
     def poll(self, node: Node) -> None:
         """Look once."""
@@ -106,10 +107,14 @@ class FirewallWatch:
             return FirewallVerification(False)
         if self._verification is None or self._clock() >= self._due:
             self._verification = firewall.verify()
-            pause_s = NUMBERS.firewall_proof_s if self._verification.holds else NUMBERS.firewall_retry_s
             self._verified_at = self._clock()
-            self._due = self._verified_at + pause_s
+            self._schedule_next_proof(holds=self._verification.holds)
         return replace(self._verification, uncovered=findings.uncovered)
+
+    def _schedule_next_proof(self, *, holds: bool) -> None:
+        # Most failures pass quickly, and the machine declines guests until the next proof.
+        self._retry_s = 0.0 if holds else min(max(FRESH_S, 2 * self._retry_s), NUMBERS.firewall_retry_s)
+        self._due = self._verified_at + (NUMBERS.firewall_proof_s if holds else self._retry_s)
 
     def _stop_guests(self, node: Node, reason: str) -> None:
         def kill(execution_id: str) -> None:
