@@ -72,7 +72,7 @@ class NewDeploymentRequest(Message):
         None,
         alias="DeadlineSeconds",
         gt=0,
-        description="Seconds within which the deployment must reach Running; default: 600.",
+        description="The start fails after this many seconds without progress; default: 600.",
     )
     max_runtime_s: float | None = Field(
         None,
@@ -388,7 +388,10 @@ class DeploymentStartRequest(Message):
         "unless everything has: then all of it runs again.",
     )
     deadline_s: float | None = Field(
-        None, alias="DeadlineSeconds", gt=0, description="An ended deployment must be Running by then."
+        None,
+        alias="DeadlineSeconds",
+        gt=0,
+        description="An ended deployment fails to start after this many seconds without progress.",
     )
     queue: bool = Field(
         False,

@@ -281,7 +281,7 @@ class Numbers(BidNumbers):
 
     # Deployments.
     deployment_min_time_s: float = 0.0
-    deployment_deadline_s: float = 600.0
+    deployment_deadline_s: float = 600.0  # a start fails after so long without progress
     deployment_deadline_max_s: float = 86_400.0
     schedule_look_s: float = 5.0
     schedule_every_min_s: float = 10.0
@@ -312,7 +312,7 @@ class Numbers(BidNumbers):
     array_retry_pause_max_s: float = 600.0
     array_unplaced_pause_s: float = 30.0  # after a task has found no machine at all
     commit_lifetime_s: float = 300.0
-    allocation_start_timeout_s: float = 300.0
+    allocation_start_timeout_s: float = 300.0  # the scripts of a sandbox may print nothing for so long
     allocation_stop_grace_s: float = 10.0
     job_stop_grace_s: float = 60.0  # the same for a task with results, which may have to save a checkpoint
     # An instance that another follows first gets so long for its open connections. One counts as idle after the second
@@ -370,7 +370,7 @@ class Numbers(BidNumbers):
 
     # Executors.
     docker_timeout_s: float = 60.0
-    docker_pull_timeout_s: float = 1_800.0
+    docker_pull_timeout_s: float = 1_800.0  # a pull fails after so long without progress
     docker_progress_s: float = 5.0
     docker_pull_retry_s: float = 30.0
     docker_public_s: float = 10.0  # for a registry to say whether everybody may have an image
@@ -428,7 +428,7 @@ class Numbers(BidNumbers):
     image_look_s: float = 60.0
     versions_kept: int = 5  # of a deployment, whose images and files do not expire
     image_kept_s: float = 14 * 86_400.0
-    image_build_s: float = 3_600.0  # for the build of an image on its node
+    image_build_s: float = 3_600.0  # a build may stand still for so long, and a guest's may take so long
     image_failure_kept_s: float = 86_400.0  # for the reason of a pull that failed
     executors_check_s: float = 30.0
     firewall_keep_s: float = 2.0  # the watchdog compares the table with its rules so often

@@ -289,7 +289,8 @@ def start_ended_deployment(
         returning = (row for row in starting if row.desired != Desired.RETIRE)
         gate.require_readmission(deployment, returning, now, predecessors)
 
-        reopen_deployment(deployment, now + timedelta(seconds=resolve_deadline_s(deadline_s)))
+        deadline_s = resolve_deadline_s(deadline_s)
+        reopen_deployment(deployment, now + timedelta(seconds=deadline_s), deadline_s)
         deployment.predecessors = predecessors
         deployment.attempt += 1  # so that earlier instances belong to no round of this launch
         deployment.queue_wanted |= queue or deployment.asleep_at is not None
@@ -369,7 +370,7 @@ def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocatio
     return waking
 
 
-def reopen_deployment(deployment: Deployment, deadline_at: datetime) -> None:
+def reopen_deployment(deployment: Deployment, deadline_at: datetime, deadline_s: float | None = None) -> None:
     """Set an ended deployment's desired state to RUN, and clear its outcome. The next step derives its status."""
     values: dict[str, object] = {
         "desired": Desired.RUN,
@@ -381,6 +382,7 @@ def reopen_deployment(deployment: Deployment, deadline_at: datetime) -> None:
         "completed_at": None,
         "running_at": None,
         "deadline_at": deadline_at,
+        "deadline_s": deadline_s,
     }
     for name, value in values.items():
         setattr(deployment, name, value)

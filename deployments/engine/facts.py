@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.engine.rules.phases import DISPATCHED, Phase
 from deployments.engine.subjects import (
@@ -116,8 +117,8 @@ class DeploymentFacts:
     reason: Statement | None = None
     reasons: tuple[ReasonLine, ...] = ()
     changed_at: datetime  # when the status last changed
-    begun_at: datetime  # when it was submitted or last started
     deadline_at: datetime
+    patience_s: float = NUMBERS.deployment_deadline_s  # how long a launch may go without progress
     running_at: datetime | None = None
     waits_for_machine: bool = False
     ended: bool = False

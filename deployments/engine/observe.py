@@ -135,8 +135,8 @@ def _build_facts(
         reason=deployment.reason_statement,
         reasons=tuple(deployment.reasons),
         changed_at=deployment.updated_at,
-        begun_at=deployment.created_at,
         deadline_at=deployment.deadline_at,
+        patience_s=deployment.patience_s,
         running_at=deployment.running_at,
         waits_for_machine=bool(deployment.waits_for_machine),
         ended=deployment.completed_at is not None,
@@ -155,11 +155,11 @@ def _build_facts(
         trouble=DeploymentProblem(*find_worst_problem(deployment)) if has_problem else DeploymentProblem(),
     )
     ended_by_provider = any(instance.cause in ENDED_BY_PROVIDER for instance in instances)
-    if facts.launching and (now > deployment.deadline_at or ended_by_provider):
+    if facts.launching and ended_by_provider:
         started_at = load_last_start_time(deployment)
         ended = deployment.instances.filter(reason__in=ENDED_BY_PROVIDER, created_at__gte=started_at)
         ended_rounds = ended.order_by().values("round").distinct().count()
-        facts = replace(facts, begun_at=started_at, setbacks=ended_rounds)
+        facts = replace(facts, setbacks=ended_rounds)
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
         facts = replace(facts, offline_reason=explain_wait(sleeper.instance.node.name, sleeper.absence, now))
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):

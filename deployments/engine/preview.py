@@ -33,7 +33,6 @@ def preview_launch(trial: TrialRound, now: datetime) -> list[PlannedAction]:
         version=build_desired_allocations(trial.ensemble),
         predecessors=load_predecessor_facts(deployment),
         changed_at=now,
-        begun_at=now,
         deadline_at=now + timedelta(seconds=NUMBERS.deployment_deadline_s),
         queue_wanted=deployment.queue_wanted,
         forbidden=PlainText(trial.forbidden) if trial.forbidden else None,

@@ -483,7 +483,7 @@ class Allocation(Recorded):
         blank=True,
         editable=False,
         choices=states.build_enum_choices(ProgressKind),
-        help_text="Whether the progress text describes ordinary work, the build of an image, or an obstacle.",
+        help_text="Whether the progress text describes ordinary work, the build of an image, a wait, or an obstacle.",
     )
     progress_bar = models.JSONField(
         null=True,

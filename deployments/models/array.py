@@ -86,7 +86,7 @@ class Array(StatedReason, Recorded):
         "start deadline",
         null=True,
         blank=True,
-        help_text="The time in seconds within which each task must start running.",
+        help_text="After how many seconds without progress the start of a task fails.",
     )
     machines = models.CharField(
         "allowed machines",

@@ -9,6 +9,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import StatedEvent, StatedReason, load_reason
@@ -269,7 +270,15 @@ class Deployment(StatedReason, Recorded):
         ),
     )
     deadline_at = models.DateTimeField(
-        "start deadline", help_text="The time by which the deployment must be running, or else fails."
+        "start deadline",
+        help_text="The time by which the deployment must be running, or else fails. Progress postpones it.",
+    )
+    deadline_s = models.FloatField(
+        "progress timeout",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="After how many seconds without progress the start fails. Empty: the site's default.",
     )
     queue_wanted = models.BooleanField(
         "may wait in the queue",
@@ -487,6 +496,11 @@ class Deployment(StatedReason, Recorded):
         return derive_display_state(
             self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None
         )
+
+    @property
+    def patience_s(self) -> float:
+        """For how long a start may go without progress."""
+        return self.deadline_s or NUMBERS.deployment_deadline_s
 
     @property
     def failure_statement(self) -> Statement | None:

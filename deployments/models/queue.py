@@ -174,7 +174,7 @@ class Schedule(Recorded):
         "start deadline",
         null=True,
         blank=True,
-        help_text="The time in seconds within which a run must start.",
+        help_text="After how many seconds without progress the start of a run fails.",
     )
     queue_s = models.FloatField(
         "queue time",

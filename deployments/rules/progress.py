@@ -14,6 +14,7 @@ class ProgressKind(StrEnum):
 
     WORKING = "working"
     BUILDING = "building"  # its image is being built, so its log has output already
+    WAITING = "waiting"  # its start is tried again later
     BLOCKED = "blocked"  # there is an obstacle that more time alone may not remove
 
 
@@ -26,6 +27,18 @@ class Progress:
 
     def __str__(self) -> str:
         return self.text
+
+    @property
+    def is_work(self) -> bool:
+        """Whether the machine is working on the start, and does not wait to try it again."""
+        return self.kind in (ProgressKind.WORKING, ProgressKind.BUILDING)
+
+    def has_advanced_from(self, earlier: Progress) -> bool:
+        """Say whether work has gone on since the `earlier` report. Whoever works shows that by changing the text.
+
+        A new try is no advance, or a start that keeps failing would never reach its deadline.
+        """
+        return self.is_work and earlier.is_work and self.text not in ("", earlier.text)
 
 
 NO_PROGRESS: Final = Progress()

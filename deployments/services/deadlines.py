@@ -1,4 +1,4 @@
-"""The time limits after a restart of this site's worker.
+"""The deadlines that follow progress, and the time limits after a restart of this site's worker.
 
 The limit after a restart counts from the event that the worker writes when it starts, so all processes agree on it.
 """
@@ -12,11 +12,39 @@ from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
-from deployments.models import Deployment
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.progress import Progress, resolve_progress_kind
 from deployments.statements.launch import StalledAfterRestart
 from node.machine.services.hardware import WORKER_STARTED
+from node.machine.services.ledger import clear_reservation_expiry
 from node.models import NodeEvent
+
+
+def record_start_progress(row: Allocation, progress: Progress, now: datetime) -> None:
+    """Give a deployment more time if the start of an instance has advanced. The caller holds the deployment's lock.
+
+    `row` still has the report before `progress`, and may be on this site or on another.
+    """
+    earlier = Progress(row.progress, resolve_progress_kind(row.progress_kind, row.progress))
+    if row.status != states.AllocationStatus.PENDING or not progress.has_advanced_from(earlier):
+        return
+    if not row.node.site:
+        # The instances that wait for this one need their capacity for as long.
+        starting = row.deployment.instances.filter(status=row.status, desired=states.Desired.RUN)
+        clear_reservation_expiry(starting.values_list("pk", flat=True))
+    if not row.early_ends:  # a service in a crash loop repeats the same steps forever
+        renew_deadlines(row.deployment, now)
+
+
+def renew_deadlines(deployment: Deployment, now: datetime) -> None:
+    """Let the time of a launch or an update begin again. The caller holds the deployment's lock."""
+    deadline_at = now + timedelta(seconds=deployment.patience_s)
+    if deployment.running_at is None and deployment.deadline_at < deadline_at:
+        deployment.deadline_at = deadline_at
+        Deployment.objects.filter(pk=deployment.pk).update(deadline_at=deadline_at)
+    if deployment.update_id:
+        deployment.updates.filter(pk=deployment.update_id).update(changed_at=now)
 
 
 def list_worker_restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[NodeEvent]:

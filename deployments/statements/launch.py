@@ -17,6 +17,11 @@ class UnreadyService:
 
     service: str
     progress: str
+    stalled_s: float = 0.0  # for how long a step of its start has stood still
+
+    def describe(self) -> str:
+        stall = f"; no progress for {self.stalled_s:g} s" if self.stalled_s else ""
+        return f"{self.service} ({self.progress}{stall})"
 
 
 @statement("deadline_passed")
@@ -30,7 +35,7 @@ class DeadlinePassed(Statement):
         text = f"the deadline passed while {get_state_label(self.status).lower()}"
         if self.status is not Status.PROVISIONING:
             return f"{text}: waited for {'a bid' if self.status is Status.PREPARING else 'the reservation'}"
-        shown = ", ".join(f"{unready.service} ({unready.progress})" for unready in self.unready[:3])
+        shown = ", ".join(unready.describe() for unready in self.unready[:3])
         more = f" and {len(self.unready) - 3} more" if len(self.unready) > 3 else ""
         return f"{text}: waited for {shown}{more}" if shown else text
 

@@ -204,6 +204,7 @@ def submit_deployment(
             queue_wanted=queue,
             queue_until=queue_until,
             deadline_at=now + timedelta(seconds=deadline_s),
+            deadline_s=deadline_s,
             created_at=now,
             updated_at=now,
         )

@@ -218,8 +218,14 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V("DMS_ONBOARD_MAX_PERCENT", "The maximum percentage of its resources that a machine may offer."),
         V("DMS_CONTAINER_PIDS_MAX", "The maximum number of processes and threads in a container."),
-        V("DMS_DEPLOYMENT_DEADLINE_S", "The default time within which a new deployment must be running."),
-        V("DMS_IMAGE_BUILD_S", "The timeout for an [image build](builds.md)."),
+        V(
+            "DMS_DEPLOYMENT_DEADLINE_S",
+            "The default time for which [a start](deadlines.md) may go without progress.",
+        ),
+        V(
+            "DMS_IMAGE_BUILD_S",
+            "The [timeout of an image build](builds.md#build-timeout).",
+        ),
         V("DMS_QUEUE_WAIT_S", "How long a deployment may wait in the [queue](queue.md) by default."),
         V(
             "DMS_QUEUE_PATIENCE_S",

@@ -78,16 +78,20 @@ def watch_site(
     *,
     wake_if: Callable[[], bool] = lambda: False,
     report_outage: Callable[[str], None] | None = None,
+    renewed_at: Callable[[], float] | None = None,
 ) -> Iterator[State]:
     """Yield what `fetch` reads: at once, whenever it may have changed, and a last time when the time is over.
 
     `group` is `deployment.<id>` or `array.<id>`, with the whole id. `wake_if` tells of the caller's own reasons to go
     on, such as a signal. It is called often, and must not ask the site. `retry_during_outage` handles outages.
+    `renewed_at` returns the value of `time.monotonic` at which the timeout last began again.
     """
     started_at, deadline = time.monotonic(), compute_deadline(timeout_s)
     with closing(LiveSubscription(session, group)) as subscription:
         while True:
             yield retry_during_outage(session, fetch, deadline, report_outage)
+            if renewed_at and timeout_s is not None:
+                deadline = max(deadline, renewed_at() + timeout_s)
             if time.monotonic() > deadline:
                 return
             # Also with live updates: one read then covers a burst of them.
@@ -112,6 +116,7 @@ def wait_until_settled(
     timeout_s: float | None,
     on_poll: Callable[[], None] = lambda: None,
     wake_if: Callable[[], bool] = lambda: False,
+    renewed_at: Callable[[], float] | None = None,
 ) -> AwaitedDeployment:
     """Wait until all services of the deployment are up, one has failed too often, or the deployment has ended.
 
@@ -132,7 +137,7 @@ def wait_until_settled(
         return document, document["status"] == "Running" and all(map(is_instance_up, rows))
 
     for document, is_settled in watch_site(
-        session, f"deployment.{deployment_id}", fetch, timeout_s, wake_if=wake_if
+        session, f"deployment.{deployment_id}", fetch, timeout_s, wake_if=wake_if, renewed_at=renewed_at
     ):
         if is_settled:
             return document

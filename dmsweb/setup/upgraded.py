@@ -33,6 +33,7 @@ FIRST_MISSING_MIGRATION: Final = {
     "0.3": "0068_release_0_4",
     "0.4": "0069_release_0_5",
     "0.5": "0071_release_0_6",
+    "0.6": "0074_progress_timeout",
 }
 SUPPLIES: Final = (
     "DMS_OPEN_CONNECTIONS_MAX",

@@ -9,7 +9,7 @@ from typing import Any
 import docker
 import pytest
 
-from tests.integration.docker_registry import push, run_registry, run_relay
+from tests.integration.docker_registry import Registry, push, run_registry, run_relay
 from tests.support.envelopes import make_rest_client
 from tests.support.live import operations
 from tests.support.require import require
@@ -29,14 +29,20 @@ def live(site: Site) -> Site:
 
 
 @pytest.fixture(scope="module")
-def slow_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """An image whose pull takes many minutes."""
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     require("registry")
     client = docker.from_env()
-    with run_registry(tmp_path_factory.mktemp("registry")) as store, run_relay(store.port, 1 << 14) as slow:
-        push(client, f"{store.host}/slow:1", size=16 << 20)
-        yield f"{slow.host}/slow:1"
+    with run_registry(tmp_path_factory.mktemp("registry")) as registry:
+        push(client, f"{registry.host}/slow:1", size=16 << 20)
+        yield registry
     client.close()
+
+
+@pytest.fixture(scope="module")
+def slow_image(store: Registry) -> Iterator[str]:
+    """An image whose pull takes many minutes."""
+    with run_relay(store.port, 1 << 14) as slow:
+        yield f"{slow.host}/slow:1"
 
 
 def slow_pull(image: str) -> dict[str, Any]:
@@ -93,13 +99,14 @@ def test_shutdown_while_provisioning_frees_all_resources(live: Site, slow_image:
     nothing_is_left(live, *both)
 
 
-def test_deadline_while_provisioning_is_given_as_the_failure_reason(live: Site, slow_image: str) -> None:
-    both = [
-        operations.deploy(live, tree, DeadlineSeconds=12) for tree in (slow_pull(slow_image), slow_script())
-    ]
-    for deployment in both:
-        shown = operations.wait_for_status(live, deployment, "Failed")
-        assert shown["Reason"].startswith("the deadline passed while starting: waited for one (")
+def test_start_that_stands_still_fails_at_its_deadline_with_that_reason(live: Site, store: Registry) -> None:
+    with run_relay(store.port, most_bytes=2 << 20) as stuck:
+        trees = (slow_pull(f"{stuck.host}/slow:1"), slow_script())
+        both = [operations.deploy(live, tree, DeadlineSeconds=12) for tree in trees]
+        for deployment in both:
+            reason = operations.wait_for_status(live, deployment, "Failed")["Reason"]
+            assert reason.startswith("the deadline passed while starting: waited for one (")
+            assert "no progress for 12 s" in reason
     nothing_is_left(live, *both)
 
 

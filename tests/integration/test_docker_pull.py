@@ -338,7 +338,7 @@ def test_a_pull_that_stops_within_a_layer_can_be_cancelled(
         assert hung(f"{stuck.host}/stuck:1", stuck.stalled.is_set) < HUNG_S
 
 
-def test_pull_can_be_cancelled_and_times_out(store: Registry, docker_client: DockerClient) -> None:
+def test_slow_pull_can_be_cancelled(store: Registry, docker_client: DockerClient) -> None:
     with run_relay(store.port, 1 << 20) as slow:
         push(docker_client, f"{store.host}/slow:1", size=8 << 20)
         notes: list[str] = []
@@ -351,13 +351,41 @@ def test_pull_can_be_cancelled_and_times_out(store: Registry, docker_client: Doc
                 cancelled=lambda: bool(notes),
             )
         assert refusal.value.cause is Cause.STOPPED
-        with pytest.raises(ExecutorError, match="longer than 1 s") as refusal:
-            pull.pull_image(
-                Engine(),
-                f"{slow.host}/slow:1",
-                timeout_s=1,
-                progress=lambda note: None,
-                cancelled=lambda: False,
-            )
-        assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
     assert not docker_client.images.list(name=f"{slow.host}/slow")
+
+
+def pull_with_timeout(reference: str, timeout_s: float) -> list[str]:
+    notes: list[str] = []
+    pull.pull_image(Engine(), reference, timeout_s=timeout_s, progress=notes.append, cancelled=lambda: False)
+    return notes
+
+
+def test_only_a_pull_that_stands_still_times_out(store: Registry, docker_client: DockerClient) -> None:
+    push(docker_client, f"{store.host}/patient:1", size=4 << 20)
+    with (
+        run_relay(store.port, most_bytes=2 << 20) as stuck,
+        pytest.raises(ExecutorError, match="no progress for 4 s") as refusal,
+    ):
+        pull_with_timeout(f"{stuck.host}/patient:1", 4)
+    assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
+    push(docker_client, f"{store.host}/patient:2", size=4 << 20)
+    with run_relay(store.port, 1 << 19) as slow:  # eight seconds
+        pull_with_timeout(reference := f"{slow.host}/patient:2", 4)
+    docker_client.images.remove(reference)
+
+
+def test_pull_that_waits_for_its_turn_advances_with_the_others(
+    store: Registry, docker_client: DockerClient
+) -> None:
+    if (traits := Engine().traits).podman or traits.copies_of_layers > 1:
+        pytest.skip("only Docker's classic store downloads three layers at a time for all pulls together")
+    for number in range(4):
+        push(docker_client, f"{store.host}/turn:{number}", size=4 << 20)
+    with run_relay(store.port, 1 << 19) as slow, ThreadPoolExecutor(4) as pool:
+        try:
+            pulls = [pool.submit(pull_with_timeout, f"{slow.host}/turn:{number}", 4) for number in range(4)]
+            notes = {note for pulled in pulls for note in pulled.result()}
+        finally:
+            removed(docker_client, f"{slow.host}/turn")
+    waited = {note for note in notes if "behind other pulls" in note}
+    assert len(waited) >= 3

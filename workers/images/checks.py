@@ -144,12 +144,17 @@ def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAc
     if "@" in image and TAGS not in engine.traits.limitations:
         _fetch_manifest_digest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
     before, began = records.list_engine_images(engine), time.time()
-    with marks.mark_during_pull(engine, image, before):
+    with marks.mark_during_pull(engine, image, before) as renew_mark:
+
+        def report_progress(text: str) -> None:
+            renew_mark()
+            request.progress(text)
+
         pull_image(
             engine,
             image,
             timeout_s=NUMBERS.docker_pull_timeout_s,
-            progress=request.progress,
+            progress=report_progress,
             cancelled=request.cancelled,
             too_large=request.too_large,
             login=login,

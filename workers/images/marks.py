@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -36,7 +36,7 @@ class PrivateImageMark:
     """The mark of one `image`, or of a pull that has not ended in good order.
 
     The latter covers the images of its `repository` except those that the engine had `before`. It stays at least
-    `until` the pull must have ended.
+    `until` the pull must have ended or renewed it.
     """
 
     volume: str
@@ -58,8 +58,10 @@ def is_marked_private(engine: Engine, image: Image) -> bool:
 
 
 @contextmanager
-def mark_during_pull(engine: Engine, image: str, before: Sequence[Image]) -> Iterator[None]:
+def mark_during_pull(engine: Engine, image: str, before: Sequence[Image]) -> Iterator[Callable[[], None]]:
     """Cover what a pull brings, until the block ends. `before` are the images of the engine.
+
+    A pull may take any time, so the block often calls the function that it gets, which renews the mark.
 
     After a failure a mark stays for a moment, because the engine may just be finishing the pull, and then for as long
     as it covers an image. `remove_unused_marks` removes it.
@@ -73,9 +75,16 @@ def mark_during_pull(engine: Engine, image: str, before: Sequence[Image]) -> Ite
         labels = {REPOSITORY: repository, BEFORE: existing_ids, UNTIL: str(time.time() + for_s)}
         return _create(engine, uuid.uuid4().hex, labels)
 
-    volume = mark(NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s)
+    def renew() -> None:
+        nonlocal volume, marked_at
+        if time.monotonic() - marked_at > lifetime_s / 2:
+            earlier, volume, marked_at = volume, mark(lifetime_s), time.monotonic()
+            _remove(engine, earlier)
+
+    lifetime_s = NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s
+    volume, marked_at = mark(lifetime_s), time.monotonic()
     try:
-        yield
+        yield renew
     except ExecutorError as error:
         with suppress(ExecutorError):  # without the engine, the first mark stays
             mark(0 if error.cause in REFUSED else ENDING_S)

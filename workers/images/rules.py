@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.product import DMS
+from node.workers.progress import format_mib
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import FULL_HINT
 from workers.executors.docker.rules.documents import EngineEvent
@@ -52,7 +53,7 @@ _STATUS = {
 
 
 class PullProgress:
-    """Turns the events of one pull into a percentage that never falls.
+    """Turns the events of one pull into a percentage that never falls, and into amounts that change with each advance.
 
     `retrying` is true while the engine waits before it tries a layer again.
     """
@@ -61,6 +62,9 @@ class PullProgress:
         self._layers: dict[str, float] = {}
         self._percent = 0
         self._sizes: dict[str, int] = {}
+        self._downloaded_bytes: dict[str, int] = {}
+        self._unpacking = ""
+        self._queued: set[str] = set()
         self.last = ""
         self.retrying = False
 
@@ -68,6 +72,22 @@ class PullProgress:
     def min_bytes(self) -> int:
         """The compressed size of the layers that the engine has begun to download, so the image is larger."""
         return sum(self._sizes.values())
+
+    @property
+    def downloaded_bytes(self) -> int:
+        """The bytes that have arrived. The count falls when the engine begins a layer again."""
+        return sum(self._downloaded_bytes.values())
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether all layers that it lacks wait for their turn. The engine downloads only a few at a time."""
+        lacking = {layer for layer, fraction in self._layers.items() if fraction < DOWNLOAD_FRACTION}
+        return bool(lacking) and lacking <= self._queued
+
+    def describe(self) -> str:
+        """Return the progress for people. A percent of a large image can take longer than a deadline."""
+        downloaded = f"{format_mib(self.downloaded_bytes)} downloaded" if self.downloaded_bytes else ""
+        return ", ".join(filter(None, (f"image {self._percent} %", downloaded, self._unpacking)))
 
     def feed(self, event: EngineEvent) -> int | None:
         """Take an event; return the new percentage when it has risen, else None."""
@@ -83,8 +103,19 @@ class PullProgress:
         if layer not in self._layers and status not in DONE:
             return None
         current, total = float(detail.get("current") or 0), float(detail.get("total") or 0)
+        self._queued.discard(layer)
+        if status == "Waiting":
+            self._queued.add(layer)
         if status == "Downloading":
-            self._sizes[layer] = int(total)
+            self._sizes[layer], self._downloaded_bytes[layer] = int(total), int(current)
+        elif status == "Extracting" and current:
+            # With containerd's store, the engine counts seconds and has no total.
+            self._unpacking = (
+                f"unpacking {format_mib(int(current))}" if total else f"unpacking for {current:g} s"
+            )
+        elif status in DONE:
+            self._downloaded_bytes[layer] = self._sizes.get(layer, 0)
+            self._unpacking = "" if status == "Pull complete" else self._unpacking
         fraction = DONE.get(status, 0.0)
         if total > 0 and status == "Downloading":
             fraction = DOWNLOAD_FRACTION * min(current / total, 1.0)

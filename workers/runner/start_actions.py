@@ -27,7 +27,7 @@ from deployments.lifecycle.allocation.services.recovery import (
 )
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
-from deployments.rules.progress import build_blocked_progress
+from deployments.rules.progress import Progress, ProgressKind, build_blocked_progress
 from deployments.services.timeline import is_on_timeline, record_timeline_event
 from deployments.statements.volumes import WaitsForVolumeFiles, describe_missing_volume
 from deployments.storage.secret.services import load_secret_masks
@@ -75,8 +75,8 @@ def start_instance(job: InstanceWork) -> ActionSteps:
         job.ended += ended
         return
     with_volumes = may_use_volumes(allocation)
-    if condition := _describe_start_wait(allocation, with_volumes=with_volumes):
-        job.retry_later(f"waits until {condition}")
+    if wait := _find_start_wait(allocation, with_volumes=with_volumes):
+        job.retry_later(wait)
         return
     if allocation.deployment.has_subnet:
         membership_sync.apply_pending_network_plan(allocation.deployment_id)
@@ -99,14 +99,16 @@ def start_instance(job: InstanceWork) -> ActionSteps:
     yield from _complete_start(job, execution, receipt, with_volumes=with_volumes)
 
 
-def _describe_start_wait(allocation: Allocation, *, with_volumes: bool) -> str:
-    """Return the condition that the start has to wait for, or an empty string."""
-    if with_volumes:
-        # A database must not open files that its predecessor is still writing while it shuts down.
-        condition = describe_stopping_writer(allocation) or describe_volume_copy_wait(allocation)
-        if condition:
-            return condition
-    return describe_link_wait(allocation, timezone.now())
+def _find_start_wait(allocation: Allocation, *, with_volumes: bool) -> Progress | None:
+    """Return what the start has to wait for, if anything."""
+    # A database must not open files that its predecessor is still writing while it shuts down.
+    if with_volumes and (condition := describe_stopping_writer(allocation)):
+        return Progress(f"waits until {condition}", ProgressKind.WAITING)
+    if with_volumes and (condition := describe_volume_copy_wait(allocation)):
+        return Progress(f"waits until {condition}")  # a copy that grows is progress of this start
+    if condition := describe_link_wait(allocation, timezone.now()):
+        return Progress(f"waits until {condition}", ProgressKind.WAITING)
+    return None
 
 
 def _complete_start(

@@ -55,9 +55,7 @@ class Orchestrated(Deployment):
         replaces: Sequence[Deployment] = (),
     ) -> None:
         now = world.now
-        rows = DeploymentFacts(
-            id=key, version=version, changed_at=now, begun_at=now, deadline_at=now + DEADLINE
-        )
+        rows = DeploymentFacts(id=key, version=version, changed_at=now, deadline_at=now + DEADLINE)
         super().__init__(world, site, rows)
         self.predecessors = list(replaces)
         self.conversations: dict[str, Conversation] = {}

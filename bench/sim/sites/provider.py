@@ -76,7 +76,7 @@ class Job(Deployment):
     ) -> None:
         now = world.now
         job = subjects.JobFacts(whole=site.whole, confirmed_at=now, offline_limit_s=site.offline_limit_s)
-        times: dict[str, Any] = {"changed_at": now, "begun_at": now, "deadline_at": now}
+        times: dict[str, Any] = {"changed_at": now, "deadline_at": now}
         super().__init__(
             world, site, DeploymentFacts(id=key, version={}, job=job, status=Status.COMMITTING, **times)
         )

@@ -20,7 +20,7 @@ from deployments.rules.failures import (
     Cause,
     build_failure_reason,
 )
-from deployments.rules.progress import ProgressKind
+from deployments.rules.progress import Progress, ProgressKind
 from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.rules.states import (
     EVICTIONS,
@@ -133,7 +133,7 @@ def build_failure_reasons(facts: DeploymentFacts, instances: Iterable[Instance])
 
 def build_deadline_reasons(facts: DeploymentFacts) -> tuple[ReasonLine, ...]:
     """Return a line for each step that was not complete at the deadline, with its progress."""
-    allowed_s = (facts.deadline_at - facts.begun_at).total_seconds()
+    allowed_s = facts.patience_s
     if facts.status is Status.PROVISIONING:
         return tuple(
             build_unready_reason(facts, instance, allowed_s)
@@ -156,20 +156,35 @@ def list_unready_services(facts: DeploymentFacts) -> tuple[UnreadyService, ...]:
     if facts.status is not Status.PROVISIONING:
         return ()
     return tuple(
-        UnreadyService(instance.name, build_unready_reason(facts, instance, 0)["available"])
+        UnreadyService(
+            instance.name,
+            build_unready_reason(facts, instance, 0)["available"],
+            stalled_s=facts.patience_s if _is_at_work(instance) else 0.0,
+        )
         for instance in facts.active
         if not instance.ready
     )
 
 
+def _is_at_work(instance: Instance) -> bool:
+    """Say whether an instance is in a step of its start, such as a pull. At a deadline, that step stands still."""
+    progress = Progress(instance.progress, instance.progress_kind)
+    is_first_try = instance.status is AllocationStatus.PENDING and not instance.early_ends
+    return is_first_try and bool(progress.text) and progress.is_work
+
+
 def _format_time_limit(allowed_s: float) -> str:
-    return f"running within {allowed_s:g} s"
+    return f"progress within {allowed_s:g} s"
 
 
 def build_unready_reason(facts: DeploymentFacts, instance: Instance, allowed_s: float) -> ReasonLine:
     """Return a reason that describes the progress of an instance that has missed a deadline."""
     check = "deadline"
-    if instance.status is AllocationStatus.PENDING:
+    if _is_at_work(instance):
+        state = instance.progress
+        message = f"{instance.name} had not started, and made no progress for {allowed_s:g} s: {state}"
+        hint = f"check the connection and the disk of {instance.machine.name}, or {MORE_TIME_HINT}"
+    elif instance.status is AllocationStatus.PENDING:
         state = _describe_pending_state(instance)
         message = f"{instance.name} had not started: {state}"
         hint = f"{MORE_TIME_HINT}, or see what it waits for: {DMS} show {facts.id[:8]}"

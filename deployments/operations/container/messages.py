@@ -88,7 +88,7 @@ class ContainerStartRequest(Message):
         None,
         alias="DeadlineSeconds",
         gt=0,
-        description="Seconds within which the container must run; default: 600.",
+        description="The start fails after this many seconds without progress; default: 600.",
     )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 

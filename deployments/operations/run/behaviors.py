@@ -48,7 +48,9 @@ class RunRequest(Message):
     )
     name: str = Field("", alias="Name", max_length=200, description="Default: DEPLOYMENT-SERVICE-run.")
     queue: bool = Field(False, alias="Queue", description="Wait if its node has no free capacity now.")
-    deadline_s: float | None = Field(None, alias="DeadlineSeconds", description="It must run by then.")
+    deadline_s: float | None = Field(
+        None, alias="DeadlineSeconds", description="The start fails after this many seconds without progress."
+    )
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as the deployment."
     )

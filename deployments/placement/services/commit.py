@@ -37,7 +37,6 @@ from deployments.placement.services.neighbours import Neighbours, PlacedInstance
 from deployments.rules import states
 from deployments.rules.runtime import compute_runtime_limits
 from deployments.rules.states import Desired, Resume
-from deployments.services.timeline import load_last_start_time
 from deployments.spec.ensemble import compute_start_levels
 from deployments.spec.ensemble.manifest import format_allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
@@ -267,8 +266,7 @@ def compute_start_deadline(deployment: Deployment, now: datetime) -> datetime:
     """
     if deployment.running_at is None and deployment.status != states.UPDATING:
         return deployment.deadline_at
-    first = deployment.deadline_at - load_last_start_time(deployment)
-    return now + max(first, timedelta(seconds=NUMBERS.deployment_deadline_s))
+    return now + timedelta(seconds=max(deployment.patience_s, NUMBERS.deployment_deadline_s))
 
 
 def assign_ports(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[GivenPort]:

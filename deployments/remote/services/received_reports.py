@@ -55,6 +55,7 @@ from deployments.rules.failures import (
     Cause,
 )
 from deployments.rules.node_notices import has_node_notice, load_node_notices
+from deployments.rules.progress import Progress, resolve_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -64,6 +65,7 @@ from deployments.rules.states import (
     Resume,
     awaits_resume,
 )
+from deployments.services.deadlines import record_start_progress
 from deployments.services.timeline import (
     broadcast_deployment_change,
     record_timeline_event,
@@ -184,6 +186,10 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
             if row.reason == Cause.ABANDONED:
                 # Later numbers belong to its successor, and so do the logs and results stored under them.
                 observed = replace(observed, attempt=row.attempt)
+            if observed.status == Status.PENDING:
+                kind = resolve_progress_kind(observed.progress_kind, observed.progress)
+                row.deployment = part.deployment
+                record_start_progress(row, Progress(observed.progress, kind), now)
             changed |= _store_observed_state(part.deployment, row, observed)
             changed |= _store_interruption(row, instance_report.interruption)
             _store_give_back_reason(row, instance_report, job)

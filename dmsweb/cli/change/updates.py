@@ -15,7 +15,7 @@ from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, Status, Upda
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.differences import format_change_plan
 from dmsweb.cli.common.impact import can_prompt
-from dmsweb.cli.common.options import Seconds, confirm
+from dmsweb.cli.common.options import Seconds, confirm, make_wait_timeout_option
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import format_service_urls, print_suggested_action
@@ -35,9 +35,7 @@ AT_REST = UPDATE_ENDED | {UpdateState.PAUSED, UpdateState.HALTED}
 wait_option = click.option(
     "--wait", is_flag=True, help="Wait until the version is up; exit code 1 if it is rolled back."
 )
-timeout_option = click.option(
-    "--timeout", type=Seconds(0), default=900.0, help="With --wait: seconds to wait; then exit code 3."
-)
+timeout_option = make_wait_timeout_option(900)
 
 
 class UpdateFailedError(click.exceptions.Exit):
@@ -202,6 +200,7 @@ def _wait_for_update(
         lambda: _find_update(session, key, version),
         timeout,
         wake_if=steps.is_due,
+        renewed_at=steps.make_renewal(timeout),
     ):
         update = latest or update
         if update["state"] in AT_REST:

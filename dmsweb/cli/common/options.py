@@ -34,6 +34,10 @@ class FiniteNumber(click.ParamType[float]):
         return float(self._range.convert(number, param, ctx))
 
 
+class RenewedTimeout(float):
+    """The seconds of a wait that begin again while a start makes progress. A timeout that was typed is fixed."""
+
+
 class Seconds(FiniteNumber):
     """A duration: a number of seconds, or a text such as 10m."""
 
@@ -41,8 +45,20 @@ class Seconds(FiniteNumber):
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the duration in seconds. Any other value is a usage error."""
+        if isinstance(value, RenewedTimeout):
+            return value
         span = parse_span_seconds(str(value))
         return super().convert(value if span is None else span, param, ctx)
+
+
+def make_wait_timeout_option(default_s: float) -> Callable[[Command], Command]:
+    """Return the option --timeout of a verb that waits for a start."""
+    return click.option(
+        "--timeout",
+        type=Seconds(0),
+        default=RenewedTimeout(default_s),
+        help=f"With --wait: seconds to wait; then exit code 3. Default: {default_s:g} without progress.",
+    )
 
 
 class Size(click.ParamType[int]):

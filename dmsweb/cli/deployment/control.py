@@ -15,7 +15,7 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.change.versions import cancel_update_if_active
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
-from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import (
@@ -308,7 +308,7 @@ def prune(out: Output, answer: answers.PruneResponse, dry_run: bool) -> None:
 )
 @deployment_services_argument
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
-@_timeout_option
+@make_wait_timeout_option(120)
 def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
     deployment, services = resolve_deployment_and_services(session, words)
     _wait_for_pending_stop(session, deployment, timeout)
@@ -427,7 +427,7 @@ def _stop_allocations(
     help="Continue a job with its results, or start it empty. Default: continue, unless it finished or failed.",
 )
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
-@_timeout_option
+@make_wait_timeout_option(120)
 @accept_price_option
 def start(
     session: Session, words: tuple[str, ...], resume: bool | None, wait: bool, timeout: float, yes: bool

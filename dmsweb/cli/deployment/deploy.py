@@ -14,7 +14,7 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.array.follower import ArrayFollower, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.on_option import on_option
-from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
 from dmsweb.cli.common.reset_option import build_reset_fields, reset_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
@@ -46,7 +46,7 @@ from dmsweb.client.submission import DeploymentOptions
     "-t",
     type=Seconds(),
     default=None,
-    help="Fail if it has not started after this many seconds; default: 600.",
+    help="Fail if its start makes no progress for this many seconds; default: 600.",
 )
 @click.option(
     "--max-runtime", type=Seconds(0), default=None, help="Seconds for which it may run; then it is shut down."
@@ -74,9 +74,7 @@ from dmsweb.client.submission import DeploymentOptions
 @click.option(
     "--wait", is_flag=True, help="Wait until all services are up, or until a deployment of tasks has ended."
 )
-@click.option(
-    "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
-)
+@make_wait_timeout_option(600)
 @after_options
 @array_options
 @timing_options

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import shlex
 import time
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.progress import NO_PROGRESS, Progress, resolve_progress_kind
 from deployments.rules.states import TERMINAL
 from deployments.spec.formats.results import AttemptResults
+from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
@@ -23,6 +26,7 @@ from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import (
+    REQUEST_MAX_S,
     fetch_allocations,
     fetch_services,
     is_instance_up,
@@ -51,7 +55,12 @@ class EventPrinter:
         self._has_postponed = False
         self._last = ""
         self._key = deployment_id
-        self._started_at = self._printed_at = time.monotonic()
+        self._started_at = self._printed_at = self._advanced_at = time.monotonic()
+        self._progress: dict[str, Progress] = {}  # of the instances that start, as last seen
+
+    def make_renewal(self, timeout_s: float) -> Callable[[], float] | None:
+        """Return `renewed_at` for a wait, or None if its timeout is fixed."""
+        return (lambda: self._advanced_at) if isinstance(timeout_s, RenewedTimeout) else None
 
     def is_due(self) -> bool:
         """Return whether there may be something to print even without a further change."""
@@ -82,11 +91,21 @@ class EventPrinter:
         if document["status"] in TERMINAL or (document["status"] == "Running" and document["only_tasks"]):
             return ""
         rows = [row for row in fetch_allocations(self._session, self._key) if not is_instance_up(row)]
+        self._note_progress(rows)
         details = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return (
             "; ".join(filter(None, [document["reason"], *details]))
             or format_deployment_state(document).lower()
         )
+
+    def _note_progress(self, rows: Iterable[answers.Allocation]) -> None:
+        for row in rows:
+            if row["status"] == "pending" and not row.get("early_ends"):
+                text = row.get("progress", "")
+                progress = Progress(text, resolve_progress_kind(row.get("progress_kind"), text))
+                if progress.has_advanced_from(self._progress.get(row["id"], NO_PROGRESS)):
+                    self._advanced_at = time.monotonic()
+                self._progress[row["id"]] = progress
 
 
 def fetch_event_count(session: Session, deployment_id: str) -> int:
@@ -99,9 +118,15 @@ def wait_for_deployment(
 ) -> AwaitedDeployment:
     """Wait for a deployment as `wait_until_settled` does, and show its steps but the first `event_offset` ones."""
     event_printer = EventPrinter(session, deployment_id, event_offset)
-    with limit_requests(compute_deadline(timeout_s)):
+    renewed_at = event_printer.make_renewal(timeout_s)
+    with limit_requests(compute_deadline(None if renewed_at else timeout_s), REQUEST_MAX_S):
         document = wait_until_settled(
-            session, deployment_id, timeout_s, event_printer.print_new_events, event_printer.is_due
+            session,
+            deployment_id,
+            timeout_s,
+            event_printer.print_new_events,
+            event_printer.is_due,
+            renewed_at,
         )
         event_printer.print_new_events(last=True)
     return document

@@ -15,6 +15,7 @@ from dmsweb.cli.accounts.price import accept_price_option
 from dmsweb.cli.change.scale import parse_replica_counts
 from dmsweb.cli.change.updates import ChangeOptions, UpdateFailedError
 from dmsweb.cli.common.command_line import invoke_command
+from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import resolve_deployment_name
@@ -23,7 +24,7 @@ from dmsweb.cli.familiar.deployed_project import DeployedProject
 from dmsweb.client.instances import UNENDED, fetch_instances
 from dmsweb.client.waiting import watch_site
 
-WAIT_S = 900.0
+WAIT_S = RenewedTimeout(900)
 
 
 @cli_command(

@@ -20,6 +20,7 @@ from capabilities.rules.product import DEFAULT_PORT, DMS, ROOT
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from deployments.spec.formats.answers import Reason
+from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.show import print_suggested_action
@@ -36,7 +37,7 @@ EXAMPLES = ROOT / "examples"
 MEMORY_DIVISOR = 4
 DISK = "2GiB"
 FACTS_TIMEOUT_S = 30.0
-RUN_TIMEOUT_S = 180.0
+RUN_TIMEOUT_S = RenewedTimeout(180)
 STOP_TIMEOUT_S = 15.0
 POLL_S = 0.1
 DOCKER_FOR_USER = (

@@ -9,6 +9,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.names import derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.accounts.price import call_with_price_confirmation
+from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
 from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from dmsweb.client.waiting import AwaitedDeployment
 
 RUN: Final = "/dms/node/deployment/run"
-START_S = 600.0
+START_S = RenewedTimeout(600)
 ONE_OFF_FIELDS = ("ID", "Service", "Command", "Entrypoint", "Environment", "Results", "NoDependencies")
 
 
@@ -36,7 +37,13 @@ def submit_one_off(
         if refusal.code != "dependency_not_ready":
             raise
         names = [reason["path"] for reason in refusal.to_problem()["errors"]]
-    start_and_wait(session, payload["ID"], names, yes=yes, timeout_s=payload.get("DeadlineSeconds", START_S))
+    start_and_wait(
+        session,
+        payload["ID"],
+        names,
+        yes=yes,
+        timeout_s=RenewedTimeout(payload.get("DeadlineSeconds") or START_S),
+    )
     return call_with_price_confirmation(session, RUN, payload, yes=yes)
 
 

@@ -214,7 +214,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "-t",
     type=Seconds(),
     default=None,
-    help="Fail if it has not started after this many seconds; default: 600.",
+    help="Fail if its start makes no progress for this many seconds; default: 600.",
 )
 @click.option(
     "--timeout",

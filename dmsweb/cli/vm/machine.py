@@ -14,7 +14,7 @@ from deployments.spec.ensemble.workload.files import is_http_url
 from deployments.spec.ensemble.workload.virtual_machine import FULL_NAME
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
-from dmsweb.cli.common.options import FiniteNumber
+from dmsweb.cli.common.options import FiniteNumber, RenewedTimeout
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
@@ -121,7 +121,7 @@ def start(
     session.show(response | {"ports": row["ports"]}, render)
 
 
-WAIT_S = 600.0
+WAIT_S = RenewedTimeout(600)
 
 
 def _resolve_image(session: Session, source: str, checksum: str) -> str:

@@ -18,7 +18,7 @@ from deployments.models import Deployment
 
 DEPLOYMENT_FIELDS = ("desired", "failure", "status", "reason", "running_at", "ended", "queued")
 # Only people read these.
-DISPLAY_FIELDS = ("detail", "health_detail", "progress", "exit_code")
+DISPLAY_FIELDS = ("detail", "health_detail", "progress", "progress_kind", "exit_code")
 
 
 @pytest.fixture(autouse=True)

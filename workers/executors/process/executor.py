@@ -107,13 +107,20 @@ class ProcessExecutor(BaseExecutor):
         except OSError as error:
             detail = f"the sandbox's folders cannot be made: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
-        started_at = checked_at = time.monotonic()
+        started_at = checked_at = advanced_at = time.monotonic()
+        output_bytes, patience_s = 0, self.numbers.allocation_start_timeout_s
         while (execution := self.inspect(request.execution_id)).state is ExecutionState.STARTING:
             now = time.monotonic()
-            if now - started_at > self.numbers.allocation_start_timeout_s:
-                self.kill(request.execution_id, Cause.START_FAILED, "provisioning took too long")
+            if now - advanced_at > patience_s:
+                detail = f"provisioning took too long: it has printed nothing for {patience_s:g} s"
+                self.kill(request.execution_id, Cause.START_FAILED, detail)
+            elif request.of_other_site and now - started_at > self.numbers.image_build_s:
+                self.kill(request.execution_id, Cause.START_FAILED, "provisioning took too long for a guest")
             elif now - checked_at > _CANCEL_CHECK_S:
                 checked_at = now
+                if (size := folder.measure_log_bytes()) != output_bytes:
+                    output_bytes, advanced_at = size, now
+                    request.progress(f"provisioning: {size:,} bytes of output")
                 if request.cancelled():
                     self.kill(request.execution_id, Cause.STOPPED, "cancelled during the start")
             time.sleep(_PAUSE_S)

@@ -14,7 +14,7 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -70,6 +70,14 @@ class ExecutionFolder:
     def write(self, name: str, document: dict[str, object]) -> None:
         """Write one of the documents atomically."""
         write_json(str(self.path / name), document)
+
+    def measure_log_bytes(self) -> int:
+        """Return the size of the current log files."""
+        size = 0
+        for log in self.path.glob("*.log"):
+            with suppress(FileNotFoundError):  # it is being rotated
+                size += log.stat().st_size
+        return size
 
     def list_pids(self) -> list[int]:
         """Return the processes of the sandbox."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.rules.progress import build_image_progress
+from deployments.rules.progress import Progress, build_image_progress
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
@@ -53,13 +53,14 @@ class ImageBuilder:
         self._private = private
         self._obtain = obtain
         self._running: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._progress: dict[str, str] = {}  # of the running builds, for those who wait for them
 
     def ensure_built(self, request: ExecutionRequest, log: BuildLog) -> tuple[ExecutionRequest, Image]:
         """Return the request with its image, and the engine's document of it. ExecutorError says why there is none."""
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
         name = derive_image_name(request.workload, node=request.node_did, **owner)
-        with self._hold_build_lock(name, request):
-            image = find_engine_image(self._engine, name) or self._build(request, name, log)
+        with self._hold_build_lock(name, request) as building:
+            image = find_engine_image(self._engine, name) or self._build(building, name, log)
         # The name is the owner's alone, so it stands in for a record that was lost.
         self._private.grant(str(image["Id"]), request.owner_did)
         folder = self._private.get_folder(str(image["Id"]))
@@ -69,15 +70,22 @@ class ImageBuilder:
         ), image
 
     @contextmanager
-    def _hold_build_lock(self, name: str, request: ExecutionRequest) -> Iterator[None]:
-        """Let copies of a service wait for the first of them, which builds their image."""
+    def _hold_build_lock(self, name: str, request: ExecutionRequest) -> Iterator[ExecutionRequest]:
+        """Let copies of a service wait for the first of them, which builds their image, and show them its progress."""
+
+        def publish_progress(progress: str | Progress) -> None:
+            self._progress[name] = str(progress)
+            request.progress(progress)
+
         lock = self._running[name]
         while not lock.acquire(timeout=WAIT_S):
             if request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled while another service was building its image")
+            request.progress(self._progress.get(name, ""))
         try:
-            yield
+            yield replace(request, progress=publish_progress)
         finally:
+            self._progress.pop(name, None)
             lock.release()
 
     def _build(self, request: ExecutionRequest, name: str, log: BuildLog) -> Image:
@@ -91,7 +99,8 @@ class ImageBuilder:
         bases: set[str] = set()
 
         def resolve(image: str, platform: str) -> str:
-            document = self._obtain(_build_base_request(request, image, platform))
+            with bench.pause_clock():
+                document = self._obtain(_build_base_request(request, image, platform))
             if "@" not in image:  # only a tag can move
                 bases.update(list_digest_references(image, document.get("RepoDigests") or ()))
             return str(document["Id"])

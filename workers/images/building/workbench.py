@@ -28,6 +28,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
 from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_secret_placeholders
+from node.workers.progress import format_mib
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
@@ -115,19 +116,39 @@ class Workbench:
             provision.format_container_name(request.node_did, request.execution_id) + provision.BUILD_SUFFIX
         )
         self._written = self._checked_bytes = 0
-        self._progress, self._report_at = build_image_progress(), 0.0
-        self._until = time.monotonic() + NUMBERS.image_build_s
+        self._step, self._report_at = "", 0.0
+        self._output_bytes = self._written_in_step = 0
+        self._progress = build_image_progress()
+        self._began_at = self._advanced_at = time.monotonic()
         self._abort_reason = ""
         self._check_at = 0.0
 
     def report_step(self, where: str, what: str) -> None:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
-        self._progress, self._report_at = (
-            build_image_progress(where),
-            time.monotonic() + PROGRESS_EVERY_S,
+        self._step, self._output_bytes, self._written_in_step = where, 0, 0
+        self._report_progress()
+
+    @contextmanager
+    def pause_clock(self) -> Iterator[None]:
+        """Do not count the time of the block as that of the build. The pull of a base image has its own limit."""
+        paused_at = time.monotonic()
+        yield
+        self._advanced_at = time.monotonic()
+        self._began_at += self._advanced_at - paused_at
+
+    def _report_progress(self) -> None:
+        """Report the step with what it has printed and written, which shows that a long command is at work."""
+        output = f"{self._output_bytes:,} bytes of output" if self._output_bytes else ""
+        files = f"{format_mib(self._written_in_step)} written" if self._written_in_step else ""
+        progress, now = (
+            build_image_progress(", ".join(filter(None, (self._step, output, files)))),
+            time.monotonic(),
         )
-        self._request.progress(self._progress)
+        if progress != self._progress:
+            self._progress, self._advanced_at = progress, now
+        self._report_at = now + PROGRESS_EVERY_S
+        self._request.progress(progress)
 
     def write(self, text: str) -> None:
         """Append to the log."""
@@ -371,7 +392,9 @@ class Workbench:
                 lambda: self._should_abort(self._written + watch.written),
             )
             for batch in hidden.mask_log(output):
-                self._log.write(b"".join(payload for _, _, payload in batch))
+                text = b"".join(payload for _, _, payload in batch)
+                self._log.write(text)
+                self._output_bytes += len(text)
         self._require_not_aborted()
         with self._engine.translate_errors("looking for the end of a command"):
             while (document := self._engine.client().inspect_container(container))["State"].get("Running"):
@@ -389,11 +412,11 @@ class Workbench:
 
     def _should_abort(self, written: int = 0) -> bool:
         """Say whether the build must end now, and remember why. This also proves that it is alive."""
-        if (now := time.monotonic()) > self._report_at:
-            self._report_at = now + NUMBERS.docker_progress_s
-            self._request.progress(self._progress)
-        if not self._abort_reason and time.monotonic() > self._until:
-            self._abort_reason = f"it took longer than {NUMBERS.image_build_s:g} s"
+        if written > self._written:
+            self._written_in_step = written - self._written
+        if time.monotonic() > self._report_at:
+            self._report_progress()
+        self._abort_reason = self._abort_reason or self._describe_timeout()
         if not self._abort_reason and written > self._checked_bytes:
             self._checked_bytes = written
             if full := self._request.too_large(written):
@@ -404,6 +427,15 @@ class Workbench:
             # These words make the node delete unused images and try again.
             self._abort_reason = f"{FULL}; {FULL_HINT}"
         return bool(self._abort_reason) or self._request.cancelled()
+
+    def _describe_timeout(self) -> str:
+        """Return why the build's time is over, if it is. A guest's build is not billed, so it has a fixed time."""
+        now, limit_s = time.monotonic(), NUMBERS.image_build_s
+        if now > self._advanced_at + limit_s:
+            return f"it has made no progress for {limit_s:g} s"
+        if self._request.of_other_site and now > self._began_at + limit_s:
+            return f"it took longer than the {limit_s:g} s that this machine gives to a guest's build"
+        return ""
 
     def _require_not_aborted(self) -> None:
         """Raise ExecutorError if the build had to end."""

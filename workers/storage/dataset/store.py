@@ -27,6 +27,7 @@ from deployments.models import DatasetVersion
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, decode_file_name
 from node.volume.person_keys import derive_keeper_folder
+from node.workers.progress import Reporter, ignore_progress
 from workers.storage.browse.flush import flush_folder
 from workers.storage.files.store import INDEX, BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
@@ -79,12 +80,12 @@ class DatasetStore(BundleStore):
         """Return the store of this machine's copies for a site."""
         return cls(get_owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
 
-    def ensure_tree(self, digest: str) -> Path:
+    def ensure_tree(self, digest: str, report: Reporter = ignore_progress) -> Path:
         """Return the folder of a complete bundle, and keep nothing else of its files.
 
         Raise MissingChunkError or Unfit.
         """
-        tree, places = ensure_bundle_tree(self, digest), self.get_bundle_folder(digest) / PLACES
+        tree, places = ensure_bundle_tree(self, digest, report), self.get_bundle_folder(digest) / PLACES
         if not places.exists():
             new = places.with_name(f".new-{uuid.uuid4().hex}")
             with closing(sqlite3.connect(new)) as database:

@@ -18,6 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.quantities import format_byte_size
 from node.workers.locks import hold_file_lock_when_free
+from node.workers.progress import ByteProgress, format_mib
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import get_response_header, open_public_url
@@ -49,17 +50,17 @@ def ensure_downloaded(
 
     def wait_for_other_download() -> None:
         _require_not_stopped(stopped)
-        report("waiting for the same download of another workload")
+        report(f"waiting for the same download of another workload: {format_mib(_read_size(part))}")
         sleep_unless_stopping(PAUSE_S)
 
     place = store.downloads_folder / checksum.replace(":", "-")
+    part = place.with_name(f"{place.name}.part")
     place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with hold_file_lock_when_free(place.with_name(f"{place.name}.lock"), wait_for_other_download):
         if not place.exists():
-            part = place.with_name(f"{place.name}.part")
             _download_with_retries(url, part, report, stopped, require_space)
             report("checking the checksum")
-            _require_checksum(checksum, part, url)
+            _require_checksum(checksum, part, url, ByteProgress("checking the checksum", report))
             part.chmod(0o644)  # QEMU and the users of containers are others than the site
             part.rename(place)
         os.utime(place)  # the last use
@@ -151,7 +152,7 @@ def _require_not_stopped(stopped: Callable[[], bool]) -> None:
         raise Refusal("stopped", "it was stopped before the download had ended")
 
 
-def _require_checksum(checksum: str, part: Path, url: str) -> None:
+def _require_checksum(checksum: str, part: Path, url: str, progress: ByteProgress) -> None:
     """Raise Refusal, and delete the file, if it has another checksum."""
     kind, _, expected = checksum.partition(":")
     digest = hashlib.new(kind)
@@ -159,6 +160,7 @@ def _require_checksum(checksum: str, part: Path, url: str) -> None:
         while chunk := file.read(CHUNK_BYTES):
             raise_if_stopping()
             digest.update(chunk)
+            progress.add(len(chunk))
     actual = digest.hexdigest()
     if actual != expected:
         part.unlink()

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from django.conf import settings
@@ -26,6 +27,7 @@ from deployments.spec.ensemble.fields.volumes import iter_required_folders
 from deployments.statements.results import ContinuesWithAttempt
 from node.machine.services.ledger import clear_reservation_expiry
 from node.workers.locks import hold_file_lock_if_free
+from node.workers.progress import Reporter, publish_progress, relay_progress
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
@@ -86,7 +88,14 @@ def _add_bundles(
     if build := request.workload.build:
         digest = build.context
         # Only an image that does not exist yet needs its folder.
-        fetch = partial(_fetch_for_start, request, allocation, store, digest, partial(store.verify, digest))
+        fetch = partial(
+            _fetch_for_start,
+            request,
+            allocation,
+            store,
+            digest,
+            partial(store.verify, digest, request.progress),
+        )
         folder = BundleBuildContext(
             store,
             digest,
@@ -104,21 +113,31 @@ def _add_bundles(
         volume = volumes.get(place)
         if volume is None and file.read_only:
             tree = _fetch_for_start(
-                request, allocation, store, digest, partial(ensure_bundle_tree, store, digest)
+                request,
+                allocation,
+                store,
+                digest,
+                partial(ensure_bundle_tree, store, digest, request.progress),
             )
             mounts.append(Mount(tree, place, read_only=True))
             if source is not None and digest not in copied:
                 store.drop_chunks(digest)
         elif volume is None:
-            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
+            _fetch_for_start(
+                request, allocation, store, digest, partial(store.verify, digest, request.progress)
+            )
             # The command must be able to write to the folder in which it works.
             own = place == request.workload.working_directory
             uploads.append(CopiedUpload(store, digest, place, own, restored))
         elif volume.new:
-            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
+            _fetch_for_start(
+                request, allocation, store, digest, partial(store.verify, digest, request.progress)
+            )
             beginnings.append((volume.source, partial(stream_seed_archive, store, digest, volume.source)))
         elif needs_bundle_merge(allocation, volume.source, digest):
-            _fetch_for_start(request, allocation, store, digest, partial(store.verify, digest))
+            _fetch_for_start(
+                request, allocation, store, digest, partial(store.verify, digest, request.progress)
+            )
             merges.append(partial(merge_instance_bundle, allocation, volume.source, store, request.cancelled))
     return replace(
         request,
@@ -159,7 +178,7 @@ def _fetch_checkpoint(request: ExecutionRequest, allocation: Allocation, digest:
             store,
             digest,
             source,
-            partial(store.verify, digest),
+            partial(store.verify, digest, request.progress),
             report=request.progress,
             stopped=request.cancelled,
             allocation=allocation,
@@ -195,7 +214,11 @@ def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> Executio
         labelled = replace(request, progress=partial(_report_dataset_progress, request, file.dataset))
         labelled.progress("preparing")
         tree = _fetch_for_start(
-            labelled, allocation, store, file.digest, partial(store.ensure_tree, file.digest)
+            labelled,
+            allocation,
+            store,
+            file.digest,
+            partial(store.ensure_tree, file.digest, labelled.progress),
         )
         if source is not None:
             store.record_mount(file.digest, allocation.storage_owner_key)
@@ -281,27 +304,36 @@ def fetch_bundle_and_run(
         except MissingChunkError:
             if source is None:
                 raise
-            with _lock_fetch(store, digest, report, stopped) as waited:
+            name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
+            lock = settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")
+            with _lock_fetch(lock, report, stopped) as waited:
                 if not waited:
-                    BundleFetcher(store, digest, source, report, stopped).fetch_missing(allocation)
+                    report_to_all = partial(_publish_fetch_progress, lock, report)
+                    BundleFetcher(store, digest, source, report_to_all, stopped).fetch_missing(allocation)
                     # The tree of another version may have taken shared chunks. The next round finds them there.
                     with suppress(MissingChunkError):
                         store.commit_bundle(digest)
     raise Refusal("files_missing", "too many chunks are damaged: the disk of this machine may be faulty")
 
 
+def _publish_fetch_progress(
+    lock: Path, report: Callable[[str | Progress], None], progress: str | Progress
+) -> None:
+    if isinstance(progress, str):
+        publish_progress(lock, report, progress)
+    else:
+        report(progress)  # an obstacle concerns only this start
+
+
 @contextmanager
-def _lock_fetch(
-    store: BundleStore, digest: str, report: Callable[[str], None], stopped: Callable[[], bool]
-) -> Iterator[bool]:
+def _lock_fetch(lock: Path, report: Reporter, stopped: Callable[[], bool]) -> Iterator[bool]:
     """Let one start at a time fetch a bundle, so that it travels once however many begin together.
 
     Yield whether another start had the turn before: then the bundle is probably here.
     """
-    name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
     waited = False
     while True:
-        with hold_file_lock_if_free(settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")) as free:
+        with hold_file_lock_if_free(lock) as free:
             if free:
                 yield waited
                 return
@@ -310,4 +342,5 @@ def _lock_fetch(
         if not waited:
             report("waiting for its files, which another start fetches")
         waited = True
+        relay_progress(lock, report)
         sleep_unless_stopping(LOCK_RETRY_S)

@@ -43,6 +43,7 @@ from deployments.spec.formats.entries import (
 )
 from node.machine.rules.quantities import format_byte_size
 from node.volume.person_keys import split_keeper_id
+from node.workers.progress import ByteProgress, Reporter, ignore_progress
 from node.workers.stopping import raise_if_stopping
 from workers.storage.site.chunks import StoredChunks
 from workers.storage.volume.folders import get_owner_folder
@@ -241,10 +242,11 @@ class BundleStore:
         if not (stored.touch_bundle(digest) if used else stored.has_bundle_row(digest)):
             stored.add_bundle(digest, index)
 
-    def verify(self, digest: str) -> None:
+    def verify(self, digest: str, report: Reporter = ignore_progress) -> None:
         """Read all chunks of a bundle; raise MissingChunkError for the first that is missing or damaged."""
+        progress = ByteProgress("checking files", report)
         for chunk, _ in iter_chunk_sizes(self.read_entries(digest)):
-            self.read(chunk)
+            progress.add(len(self.read(chunk)))
 
     def content(self, entry: BundleEntry) -> Iterator[bytes]:
         """Yield the content of a file; raise MissingChunkError if a chunk is missing."""

@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from deployments.spec.formats.archives import coalesce_chunks, set_entry_mtime
@@ -22,6 +23,7 @@ from deployments.spec.formats.entries import (
     parse_mtime_ns,
 )
 from node.workers.locks import hold_file_lock_if_free
+from node.workers.progress import ByteProgress, Reporter, ignore_progress, publish_progress, relay_progress
 from node.workers.stopping import sleep_unless_stopping
 from workers.executors.order import VOLUME_SEED_PATH, ContainerView
 from workers.storage.files.seeds import UidGid, record_volume_seed
@@ -36,22 +38,25 @@ def make_mode_world_readable(mode: int) -> int:
     return mode | (mode >> 6 & 0o5) * 0o11
 
 
-def ensure_bundle_tree(store: BundleStore, digest: str) -> Path:
+def ensure_bundle_tree(store: BundleStore, digest: str, report: Reporter = ignore_progress) -> Path:
     """Return the file or folder of a complete bundle, made when it is first needed. Raise MissingChunkError or Unfit.
 
     It is mounted read-only, so all containers share it. Of starts that begin together, only one unpacks it.
     """
     place = store.get_bundle_folder(digest) / TREE
+    lock = place.with_name(".unpacking")
     while not place.exists():
-        with hold_file_lock_if_free(place.with_name(".unpacking")) as free:
+        with hold_file_lock_if_free(lock) as free:
             if not free:
+                relay_progress(lock, report)
                 sleep_unless_stopping(LOCK_RETRY_S)
             elif not place.exists():
-                _unpack(store, digest, place)
+                progress = ByteProgress("unpacking files", partial(publish_progress, lock, report))
+                _unpack(store, digest, place, progress)
     return place
 
 
-def _unpack(store: BundleStore, digest: str, place: Path) -> None:
+def _unpack(store: BundleStore, digest: str, place: Path, progress: ByteProgress) -> None:
     top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
     new = top / TREE
     try:
@@ -66,7 +71,7 @@ def _unpack(store: BundleStore, digest: str, place: Path) -> None:
             if entry.type == LINK:
                 path.symlink_to(decode_file_name(entry.to))
             else:
-                _write(store, entry, path)
+                _write(progress.count(store.content(entry)), path)
                 path.chmod(_apply_owner(path, entry))
             _set_mtime(path, entry)
         for path, entry in reversed(folders):
@@ -141,10 +146,9 @@ def _set_mtime(path: Path, entry: BundleEntry) -> None:
         os.utime(path, ns=(parse_mtime_ns(entry.modified),) * 2, follow_symlinks=False)
 
 
-def _write(store: BundleStore, entry: BundleEntry, path: Path) -> None:
+def _write(chunks: Iterable[bytes], path: Path) -> None:
     with path.open("xb") as file:
-        for data in store.content(entry):
-            file.write(data)
+        file.writelines(chunks)
 
 
 def _apply_owner(path: Path, entry: BundleEntry) -> int:

@@ -42,6 +42,7 @@ from node.volume.services import (
     sync_volume_rows,
 )
 from node.wake import format_node_queue
+from node.workers.progress import format_mib
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
 from workers.executors.registry import get_executors
@@ -205,8 +206,12 @@ def find_missing_volume(allocation: Allocation) -> str:
 
 def describe_volume_copy_wait(allocation: Allocation) -> str:
     """Return for which half-made copy the start of an allocation has to wait; empty if there is none."""
-    names = [name for _, name in _list_needed_volumes(allocation, incoming=True)]
-    return f"the volume {min(names)} is copied" if names else ""
+    sizes = {name: row.used_bytes for row, name in _list_needed_volumes(allocation, incoming=True)}
+    if not sizes:
+        return ""
+    name = min(sizes)
+    arrived = f" ({format_mib(sizes[name])} so far)" if sizes[name] else ""
+    return f"the volume {name} is copied{arrived}"
 
 
 def _list_needed_volumes(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:

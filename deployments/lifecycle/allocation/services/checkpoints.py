@@ -14,14 +14,12 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator
-from datetime import timedelta
 from typing import Final
 
 from django.db import transaction
 from django.db.models import F, QuerySet
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
@@ -30,6 +28,7 @@ from deployments.models import Allocation, Deployment, DeploymentEvent, ResultsC
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, RESTORED_BY_NODE, Resume
+from deployments.services.deadlines import renew_deadlines
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.formats.results import AttemptResults
 from deployments.statements.results import (
@@ -141,12 +140,7 @@ def store_checkpoint(instance: Allocation, digest: str | None, note: Statement |
     if note:
         event = ServiceNotice(instance.name, note)
         record_timeline_event(deployment, EventKind.NOTICE, event, allocation=instance)
-    # Large results may have taken hours, so a launch or a move gets its time again.
-    now = timezone.now()
-    deadline_at = now + timedelta(seconds=NUMBERS.deployment_deadline_s)
-    launches = Deployment.objects.filter(pk=deployment.pk, running_at=None, deadline_at__lt=deadline_at)
-    launches.update(deadline_at=deadline_at)
-    deployment.updates.filter(pk=deployment.update_id or 0).update(changed_at=now)
+    renew_deadlines(deployment, timezone.now())  # large results may have taken hours
 
 
 @transaction.atomic

@@ -176,7 +176,7 @@ def schedule_next_attempt(
         up_at=None,
         early_ends=row.early_ends,
         progress=f"restarting: {reason or ''}"[:120],
-        progress_kind=ProgressKind.WORKING,
+        progress_kind=ProgressKind.WAITING,
         **build_desired_reason_columns(reason),
     )
     create_attempt_rows([row], str(reason or ""), scope)

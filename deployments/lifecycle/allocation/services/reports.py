@@ -39,8 +39,10 @@ from deployments.rules.failures import (
     MACHINE_CAUSES,
     Cause,
 )
+from deployments.rules.progress import Progress
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
+from deployments.services.deadlines import record_start_progress
 from deployments.services.timeline import (
     batch_timeline_events,
     broadcast_deployment_change,
@@ -97,9 +99,9 @@ def store_instance_reports(reports: Sequence[InstanceReport]) -> list[ReportRece
             return [(rows[report.key], report) for report in fitting if isinstance(report, kind)]
 
         for row, progress in select_reports(ProgressReport):
-            Allocation.objects.filter(pk=row.pk).update(
-                progress=progress.text[:120], progress_kind=progress.kind
-            )
+            text = progress.text[:120]
+            record_start_progress(row, Progress(text, progress.kind), now)
+            Allocation.objects.filter(pk=row.pk).update(progress=text, progress_kind=progress.kind)
         for row, prepared in select_reports(PreparedReport):
             _store_prepared(row, prepared, now)
         refusals = _store_starts(select_reports(StartedReport), now)

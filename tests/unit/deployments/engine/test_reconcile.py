@@ -68,7 +68,6 @@ def make_facts(version: str, *instances: Instance, **changes: Any) -> Deployment
         parts={PART.site: PART} if any(instance.site for instance in instances) else {},
         status=Status.RUNNING,
         changed_at=NOW,
-        begun_at=NOW,
         deadline_at=NOW + timedelta(minutes=10),
         running_at=NOW,
         round=1,

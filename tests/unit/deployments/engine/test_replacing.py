@@ -117,7 +117,7 @@ def test_instances_on_a_lost_site_fail_once_either_side_ends_the_agreement(
 def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakeProvider) -> None:
     deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
     now = timezone.now()
-    Deployment.objects.update(created_at=now - timedelta(hours=3), deadline_at=now - timedelta(hours=2))
+    Deployment.objects.update(deadline_s=3600, deadline_at=now - timedelta(hours=2))
     lose_sites(deployment)
     reconnect_site(deployment, there)
     step_parts(deployment)

@@ -27,6 +27,7 @@ from deployments.spec.formats.archives import (
     select_archive_entries,
 )
 from node.machine.rules.quantities import format_byte_size
+from node.workers.progress import ByteProgress
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
@@ -47,6 +48,7 @@ class ContainerFileCopier:
     def __init__(self, engine: Engine, request: ExecutionRequest, source: Container, target: str) -> None:
         self._engine, self._request, self._source, self._target = engine, request, source, target
         self._copied_bytes = 0
+        self._progress = ByteProgress(PROGRESS_TEXT, request.progress)
 
     def run(self) -> None:
         """Copy everything. After an ExecutorError the target is incomplete, and must not start."""
@@ -149,7 +151,7 @@ class ContainerFileCopier:
             raise ExecutorError(Cause.START_FAILED, detail)
 
     def _iter_until_cancelled(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        for chunk in chunks:
+        for chunk in self._progress.count(chunks):
             self._require_not_cancelled()
             yield chunk
 

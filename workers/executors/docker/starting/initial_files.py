@@ -8,6 +8,7 @@ from functools import partial
 
 from docker.errors import NotFound
 
+from node.workers.progress import ByteProgress
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules import container as provision
 from workers.executors.order import ContainerView, ExecutionRequest
@@ -31,8 +32,9 @@ def put_initial_files(engine: Engine, request: ExecutionRequest, container: str)
         with engine.translate_errors("copying files"):
             mount_points = tuple(mount.destination for mount in request.mounts)
             view = replace(open_container_view(engine, container), mount_points=mount_points)
+            progress = ByteProgress("copying files", request.progress)
             for _, archive in request.copies:
-                client.put_archive(container, "/", archive(view))
+                client.put_archive(container, "/", progress.count(archive(view)))
 
 
 def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> None:

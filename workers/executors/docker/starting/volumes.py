@@ -14,6 +14,7 @@ from pathlib import Path
 from docker.errors import NotFound
 
 from deployments.spec.formats.paths import normalize_from_root
+from node.workers.progress import ByteProgress
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError, VolumeRescueError
 from workers.executors.docker.engine import Engine
@@ -60,11 +61,13 @@ def populate_volumes(engine: Engine, container: Container, request: ExecutionReq
     """
     with engine.translate_errors("filling a volume"), ExitStack() as stack:
         bare = cache(lambda: stack.enter_context(_create_unstarted_clone(engine, container)))
+        progress = ByteProgress("filling its volumes", request.progress)
 
         def unpack(folder: Path, archive: ArchiveFactory) -> None:
             bind: NewMount = {"Type": "bind", "Source": str(folder), "Target": VOLUME_SEED_PATH}
             with _create_unstarted_clone(engine, container, bind) as writer:
-                engine.client().put_archive(writer, "/", archive(open_container_view(engine, bare())))
+                chunks = archive(open_container_view(engine, bare()))
+                engine.client().put_archive(writer, "/", progress.count(chunks))
 
         with lock_new_volumes(request.mounts, request.cancelled) as new:
             beginnings = dict(request.beginnings)

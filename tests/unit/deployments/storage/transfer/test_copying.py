@@ -64,7 +64,8 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Vol
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
     assert sum_settled_volume_bytes(place.node) > Volume.objects.get(name="data").used_bytes
-    assert describe_volume_copy_wait(reader := place.mounting("backup")) == "the volume backup is copied"
+    reader, copied_mib = place.mounting("backup"), Volume.objects.get(name="backup").used_bytes / MIB
+    assert describe_volume_copy_wait(reader) == f"the volume backup is copied ({copied_mib:.1f} MiB so far)"
     with pytest.raises(OpenFailedError, match="not whole yet"):
         AllocationTerminals().open_volume(transfer.copy_id, ExecCommand(files="look", argv=("/", "0", "1")))
     get_refusal("not_copied", place, "copy", Name="backup", As="third")
