@@ -35,12 +35,12 @@ RAM_BYTES: Final = 128 << 20
 MARK: Final = "/dev/shm/tampered"
 LISTINGS: Final = "ip -o -4 address && ip -o -4 route && { cat /etc/resolv.conf || :; }"
 # The loop of the rules before ends first, or it would take the new table for a damaged one.
-# `learn` trusts no listing without rules: another program may empty the table right after a load.
+# `learn` trusts no listing without rules, or of one table of two: another program may act right after a load.
 LOAD: Final = """
 put() {{ printf %s "$1" | nft -f -; }}
 list() {{ nft --stateless list table $1 {table}; }}
 show() {{ list inet || {{ list ip && list ip6; }}; }}
-learn() {{ listed=$(show); case $listed in *"goto guest"*) ;; *) listed= ;; esac; }}
+learn() {{ listed=$(show) || listed=; case $listed in *"goto guest"*) ;; *) listed= ;; esac; }}
 keep() {{
     listed=; [ $1 != 0 ] || learn
     while sleep {every_s}; do
