@@ -18,8 +18,8 @@ from workers.probes.gpu import list_gpu_uses
 NAME = "container"
 CARD_COST = "work cannot use this card"
 CARD_HINT = (
-    "restart the machine, and see whether the vendor's own tools work; with SELinux, run "
-    "`setsebool -P container_use_devices on`. The node checks a faulty card again by itself"
+    "restart the machine, and see whether the vendor's own tools work. "
+    "The node checks a faulty card again by itself"
 )
 
 

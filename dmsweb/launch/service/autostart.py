@@ -32,7 +32,8 @@ StartLimitIntervalSec=0
 Type=exec
 User={user}
 EnvironmentFile={variables}
-ExecStart={command} up
+# With SELinux, systemd may start no file in a home folder, but a system program that it starts may.
+ExecStart=/bin/sh -c 'exec "$$0" "$$@"' {command} up
 Restart=on-failure
 RestartSec=10
 {kill}
@@ -57,7 +58,7 @@ def enable_autostart(home: Home) -> None:
     user, unit_file = pwd.getpwuid(os.geteuid()).pw_name, home.autostart_unit
     # The variables may contain passwords.
     _write_as_root(_get_variables_path(home), render_variables(home, os.environ), mode="600")
-    _write_as_root(unit_file, _render_unit(home, user))
+    _write_as_root(unit_file, render_unit(home, user))
     if polkit.RULES.is_dir():
         _write_as_root(polkit.get_rule_path(unit_file.stem), polkit.render_rule(user))
     _run_as_root("systemctl", "enable", "--quiet", unit_file.name)
@@ -96,14 +97,15 @@ def _require_own_site(home: Home) -> None:
         )
 
 
-def _render_unit(home: Home, user: str) -> str:
+def render_unit(home: Home, user: str) -> str:
+    """Return the unit that starts the site of this home as this user."""
     # The launcher of a checkout also installs the packages that an update needs.
     command = [sys.executable, "-P", "-m", "dmsweb.cli"] if INSTALLED else [str(ROOT / "dms")]
     return TEXT.format(
         user=user,
         folders=_format_unit_words([str(home.root), str(ROOT)]),
         variables=_get_variables_path(home),
-        command=_format_unit_words(command),
+        command=_format_unit_words(command).replace("$", "$$"),
         kill=unit.render_kill_settings(),
     )
 

@@ -14,6 +14,7 @@ from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import HostConfig
 from workers.executors.order import WorkOrder
+from workers.probes import selinux
 
 KFD = "/dev/kfd"
 DRI = Path("/dev/dri")
@@ -40,10 +41,21 @@ def list_device_groups(paths: Iterable[str]) -> list[str]:
 
 
 def must_avoid_toolkit(engine: Engine, order: WorkOrder) -> bool:
-    """Say whether the order has a guest's image, which could escape through this machine's NVIDIA toolkit."""
-    has_guest_image = order.of_other_site and order.node_did != DOCTOR_NODE
+    """Say whether a guest's image could escape through NVIDIA's toolkit, or SELinux would deny its device files."""
     has_nvidia_gpu = any(normalize_gpu_vendor(str(gpu.get("vendor"))) == NVIDIA for gpu in order.gpus)
-    return has_guest_image and has_nvidia_gpu and engine.is_local and bool(find_unsafe_toolkit_version())
+    if not (has_nvidia_gpu and engine.is_local):
+        return False
+    has_guest_image = order.of_other_site and order.node_did != DOCTOR_NODE
+    return _are_host_devices_denied(engine) or (has_guest_image and bool(find_unsafe_toolkit_version()))
+
+
+def _are_host_devices_denied(engine: Engine) -> bool:
+    """Say whether SELinux keeps containers from the machine's own files /dev/nvidia*.
+
+    The toolkit and rootless engines mount those files. An engine that runs as root makes new ones with the container's
+    label, which need no further rights.
+    """
+    return engine.traits.selinux and selinux.denies_nvidia_devices()
 
 
 def choose_gpu_options(
@@ -63,7 +75,13 @@ def choose_gpu_options(
 def _build_options_without_toolkit(
     engine: Engine, gpus: Sequence[GpuDocument], driver: nvidia.NvidiaDriver
 ) -> HostConfig:
-    if driver.jetson.exists() or any(str(gpu.get("uuid")).startswith("MIG-") for gpu in gpus):
+    needs_toolkit = driver.jetson.exists() or any(str(gpu.get("uuid")).startswith("MIG-") for gpu in gpus)
+    if (needs_toolkit or engine.traits.rootless) and _are_host_devices_denied(engine):
+        raise ExecutorError(
+            Cause.START_FAILED,
+            f"SELinux keeps containers from this GPU; the machine's owner must run `{selinux.ALLOW_NVIDIA_DEVICES}`",
+        )
+    if needs_toolkit:
         raise ExecutorError(
             Cause.START_FAILED,
             "this GPU needs NVIDIA's container toolkit, whose installed version is not safe for guests; "

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
+import subprocess
 from contextlib import suppress
 from unittest.mock import Mock
 
@@ -12,7 +14,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch.hosts import membership
-from dmsweb.launch.service import change, installation, places, postgresql, release, unit
+from dmsweb.launch.service import autostart, change, installation, places, postgresql, release, unit
 
 
 @pytest.fixture
@@ -23,6 +25,18 @@ def home(tmp_path, monkeypatch):
     for name in ("CODE", "CURRENT", "SETTINGS", "UNIT", "COMMAND"):
         monkeypatch.setattr(places, name, tmp_path / name)
     return found
+
+
+def test_autostart_reaches_a_launcher_in_a_home_folder_through_a_system_program(home, tmp_path, monkeypatch):
+    (checkout := tmp_path / "my $HOME").mkdir()
+    (checkout / "dms").write_text('#!/bin/sh\necho "$0" "$@"\n')
+    (checkout / "dms").chmod(0o755)
+    monkeypatch.setattr(autostart, "ROOT", checkout)
+    line = re.search(r"^ExecStart=(.*)", autostart.render_unit(home, "owner"), re.MULTILINE)[1]
+    assert "$" not in line.replace("$$", ""), "systemd would expand a variable"
+    command = shlex.split(line.replace("$$", "$"))
+    assert command[0] == "/bin/sh"
+    assert subprocess.check_output(command, text=True) == f"{checkout}/dms up\n"
 
 
 def test_two_checkouts_of_one_commit_have_the_same_build_id(tmp_path):

@@ -93,7 +93,7 @@ def test_only_guests_avoid_a_toolkit_with_a_known_escape(tmp_path, monkeypatch, 
     hook.write_text(f"#!/bin/sh\necho NVIDIA Container Runtime Hook version {version}\n")
     hook.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    engine = SimpleNamespace(is_local=True)
+    engine = SimpleNamespace(is_local=True, traits=EngineTraits())
     for is_guest in (True, False):
         order = SimpleNamespace(of_other_site=is_guest, node_did="did:key:node", gpus=[make_gpu_facts(0)])
         assert must_avoid_toolkit(engine, order) == (is_guest and is_unsafe)
@@ -109,6 +109,40 @@ def test_avoiding_the_toolkit_also_avoids_its_runtime_and_cdi(tmp_path):
     assert options["Runtime"] == "runc"
     with pytest.raises(ExecutorError, match="update nvidia-container-toolkit"):
         choose_gpu_options(engine, [make_gpu_facts(0, uuid="MIG-1")], driver, avoid_toolkit=True)
+
+
+def choose_options_with_selinux(folder, files, gpu, *, rootless=False):
+    for name, text in files.items():
+        (file := folder / "sys/fs/selinux" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+    traits = EngineTraits(selinux=True, rootless=rootless)
+    engine = SimpleNamespace(is_local=True, runtimes=("runc", "nvidia"), traits=traits)
+    order = SimpleNamespace(of_other_site=False, gpus=[gpu])
+    avoid_toolkit = must_avoid_toolkit(engine, order)
+    return choose_gpu_options(engine, order.gpus, emulate_driver(folder), avoid_toolkit=avoid_toolkit)
+
+
+@pytest.mark.parametrize(
+    ("files", "members"),
+    [
+        ({"enforce": "1", "booleans/container_use_xserver_devices": "0 1"}, {"Devices", "Mounts"}),
+        ({"enforce": "1", "booleans/container_use_xserver_devices": "1 1"}, {"Devices", "DeviceRequests"}),
+        ({"enforce": "1", "booleans/container_use_devices": "1 1"}, {"Devices", "DeviceRequests"}),
+        ({"enforce": "0"}, {"Devices", "DeviceRequests"}),
+    ],
+)
+def test_toolkit_is_avoided_where_selinux_denies_its_device_files(tmp_path, monkeypatch, files, members):
+    monkeypatch.setenv("DMS_GPU_ROOT", str(tmp_path))
+    assert set(choose_options_with_selinux(tmp_path, files, make_gpu_facts(0))) == members
+
+
+@pytest.mark.parametrize(
+    ("gpu", "rootless"), [(make_gpu_facts(0), True), (make_gpu_facts(0, uuid="MIG-1"), False)]
+)
+def test_start_is_refused_where_selinux_would_hide_the_gpu(tmp_path, monkeypatch, gpu, rootless):
+    monkeypatch.setenv("DMS_GPU_ROOT", str(tmp_path))
+    with pytest.raises(ExecutorError, match="setsebool -P container_use_xserver_devices on"):
+        choose_options_with_selinux(tmp_path, {"enforce": "1"}, gpu, rootless=rootless)
 
 
 @pytest.mark.parametrize(("version", "member"), [("4.9.3", "Devices"), ("5.4.2", "DeviceRequests")])
