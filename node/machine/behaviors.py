@@ -182,6 +182,7 @@ def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
         preferences_set(call, choices, whole=False)
     notes = onboarding.list_gpu_notes(facts, amount)
     notes += desktop.list_desktop_notes(facts, call.node.preferences, amount)
+    notes += onboarding.list_firewall_notes(call.node)
     if is_first and onboarding.needs_autostart(call.node):
         notes.append(desktop.AUTOSTART_NOTE)
     return OnboardResponse(

@@ -13,6 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
+from node.firewall.selectors import get_firewall_status
 from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.hardware import HardwareFacts, MachineUsage
 from node.machine.rules.instances import to_public_allocation_id
@@ -94,6 +95,14 @@ def find_base_offer(current: Onboarding | None, facts: HardwareFacts, usage: Mac
     # An owner whose machine had no GPU has made no choice about them.
     gpus = facts.refresh_gpus(amount.gpus) if amount.gpus or current.no_gpu else None
     return OnboardingOffer(amount.cpu_centicores, amount.ram_bytes, amount.disk_bytes, gpus, current.no_gpu)
+
+
+def list_firewall_notes(node: Node) -> list[str]:
+    """Return what a lender must know if the machine will decline its guests."""
+    status = get_firewall_status(node)
+    return (
+        [f"{status.said}, so {status.effect}. {status.hint}"] if status.absent and not status.waived else []
+    )
 
 
 def list_gpu_notes(facts: HardwareFacts, offered: Resources) -> list[str]:

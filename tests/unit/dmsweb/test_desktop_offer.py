@@ -10,6 +10,8 @@ import pytest
 from deployments.remote.lending.views import build_lending_banner
 from dmsweb import home
 from dmsweb.cli.node import machine as machine_commands
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.services import record_firewall_verification
 from node.machine.forms import OnboardForm
 from node.machine.rules.desktop import AUTOSTART_NOTE, WSL_GAME_NOTE
 from tests.support.gpus.machines import GAMING_PC, MACHINES
@@ -94,6 +96,14 @@ def test_pc_that_stays_awake_can_be_taken_back_without_a_pool(pc, people):
     assert not build_lending_banner(people.identity("alice"), pc.node)
     pc.onboard(KeepAwake=True)
     assert build_lending_banner(people.identity("alice"), pc.node)
+
+
+def test_offer_says_that_a_failing_firewall_declines_guests(pc, settings):
+    settings.FIREWALL = True
+    record_firewall_verification(
+        pc.node, FirewallVerification(False, "this machine lacks the package nftables")
+    )
+    assert "lacks the package nftables, so the machine declines" in " ".join(pc.invoke(ONBOARD)["notes"])
 
 
 def test_only_the_first_offer_names_autostart(pc, monkeypatch, tmp_path):
