@@ -69,12 +69,25 @@ def test_base_image_is_built_once_by_concurrent_callers_and_replaced_when_stale(
         docker_client.images.remove(str(built.id), force=True)
 
 
-def test_base_image_contains_its_documented_programs(rig: Rig, machine_image: str) -> None:
-    script = "mkdir /tmp/w; echo hi > /tmp/w/f; httpd -f -p 81 -h /tmp/w & p=$!; "
-    script += "for i in $(seq 50); do wget -q -O - http://127.0.0.1:81/f 2>/dev/null && break; sleep 0.1; done; kill $p"
+SERVE_AND_FETCH = """
+mkdir -p /tmp/w/empty; echo hi > /tmp/w/index.html; cd /tmp
+httpd -p 81 -h /tmp/w
+wget -qO- http://127.0.0.1:81/
+wget -q --spider 127.0.0.1:81/index.html && echo exists
+wget -q http://127.0.0.1:81/index.html && cat index.html
+wget -q -O - http://127.0.0.1:81/empty/ 2>/dev/null || echo no listing
+httpd -f -p 81 2>/dev/null || echo port in use
+httpd -f -p 127.0.0.1:82 -h /tmp/w &
+for _ in $(seq 50); do wget -q -O - http://127.0.0.1:82/ 2>/dev/null && break; sleep 0.1; done
+echo 6 7 | awk '{print $1 * $2}' | gzip | gzip -d
+"""
+
+
+@pytest.mark.ci
+def test_base_image_behaves_alike_with_and_without_busybox(rig: Rig, machine_image: str) -> None:
     for name in (base_image.REFERENCE, machine_image):
-        _, log = rig.run(params={"image": name, "cmd": ["sh", "-c", script]}, ram_bytes=128 << 20)
-        assert "hi\n" in log, name
+        _, log = rig.run(params={"image": name, "cmd": ["sh", "-c", SERVE_AND_FETCH]}, ram_bytes=128 << 20)
+        assert log.splitlines() == ["hi", "exists", "hi", "no listing", "port in use", "hi", "42"], name
 
 
 def test_base_image_has_a_working_nohup(reserved: str, tmp_path: Path, docker_client: DockerClient) -> None:

@@ -4,26 +4,33 @@ The image offers `sh`, the usual small tools, `wget -q -O - URL` and `httpd -f -
 busybox it holds only busybox. Otherwise it holds the machine's shell, tools and Python with their shared libraries, and
 two small replacements for wget and httpd. Limit the time of wget with `timeout 5 wget ..`, because Debian 12's busybox
 crashes on `wget -T`.
+
+The site's own helpers run in `dms.local/files:1`, which never has busybox, so they work alike on every machine.
 """
 
 from __future__ import annotations
 
 import platform
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
 
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import FETCH, OWN
+from node.workers.locks import hold_file_lock
 from workers.images.base_files import BaseImageLayer, build_busybox_layer, build_host_tools_layer
 from workers.images.engine_requests import parse_engine_event
 from workers.storage.fetch.image import add_fetch_command
 
+Result = TypeVar("Result")
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
-# The same with Python in any case, for the site's own work on files. No ensemble can name it.
+# The machine's shell, tools and Python, for the site's own helpers. No ensemble can name it.
 WITH_PYTHON = "dms.local/files:1"
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
@@ -37,6 +44,15 @@ def ensure_base_image(client: APIClient, *, timeout_s: float, reference: str = R
     """
     require_same_platform(client, reference)
     return import_layer_as_image(client, reference, _build_layer(reference), timeout_s=timeout_s)
+
+
+def run_with_helper_image(client: APIClient, lock: Path, work: Callable[[], Result]) -> Result:
+    """Do something that creates a container of WITH_PYTHON, and build that image if it is missing."""
+    with suppress(ImageNotFound):
+        return work()
+    with hold_file_lock(lock):
+        ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s, reference=WITH_PYTHON)
+    return work()
 
 
 def build_missing_base_images(client: APIClient, *, timeout_s: float) -> None:
@@ -102,7 +118,5 @@ def require_same_platform(client: APIClient, reference: str) -> None:
 def _build_layer(reference: str) -> BaseImageLayer:
     layer = (None if reference in (WITH_PYTHON, FETCH) else build_busybox_layer()) or build_host_tools_layer()
     if layer is None:
-        raise DockerException(
-            f"{reference} cannot be built: this machine has neither busybox nor a shell; install busybox-static"
-        )
+        raise DockerException(f"{reference} cannot be built: there is no `sh` on the PATH of this site")
     return add_fetch_command(layer) if reference == FETCH else layer

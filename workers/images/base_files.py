@@ -11,7 +11,7 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
@@ -19,10 +19,10 @@ from workers.executors.docker.engine import build_unreachable_error
 
 TOOLS = re.findall(
     r"\S+",
-    """sh basename base64 cat chmod chown cp cut date dd df dirname du echo env expr false find grep head
-    hostname id kill ln ls md5sum mkdir mktemp mv nohup nproc od printenv printf ps pwd readlink realpath rm rmdir sed
-    seq sha256sum sleep sort stat sync tail tar tee test timeout touch tr true uname uniq wc which whoami xargs
-    yes""",
+    """sh awk basename base64 cat chmod chown cmp cp cut date dd df diff dirname du echo env expr false find grep gzip
+    head hostname id kill ln ls md5sum mkdir mkfifo mktemp mv nohup nproc od printenv printf ps pwd readlink realpath rm
+    rmdir sed seq sha256sum sleep sort stat stty sync tail tar tee test timeout touch tr true truncate tty uname uniq wc
+    which whoami xargs yes""",
 )
 SKIPPED = {
     "__pycache__",
@@ -55,36 +55,7 @@ fi
 [ ! -t 2 ] || exec 2>&1
 exec "$@"
 """
-HTTPD = """#!{python}
-import argparse, functools, http.server
-parser = argparse.ArgumentParser(add_help=False)
-parser.add_argument("-f", action="store_true")
-parser.add_argument("-v", action="store_true")
-parser.add_argument("-p", default="80")
-parser.add_argument("-h", dest="folder", default=".")
-options = parser.parse_args()
-address, _, port = options.p.rpartition(":")
-handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=options.folder)
-http.server.ThreadingHTTPServer((address, int(port)), handler).serve_forever()
-"""
-WGET = """#!{python}
-import argparse, os, shutil, sys, urllib.request
-parser = argparse.ArgumentParser()
-parser.add_argument("-q", action="store_true")
-parser.add_argument("-O", default="")
-parser.add_argument("-T", type=float, default=60)
-parser.add_argument("url")
-options = parser.parse_args()
-url = options.url if "://" in options.url else "http://" + options.url
-name = options.O or os.path.basename(url.rstrip("/")) or "index.html"
-try:
-    with urllib.request.urlopen(url, timeout=options.T) as answer:
-        out = sys.stdout.buffer if name == "-" else open(name, "wb")
-        shutil.copyfileobj(answer, out)
-        out.flush()
-except OSError as error:
-    sys.exit(f"wget: {{error}}")
-"""
+STAND_INS = Path(__file__).with_name("stand_ins")
 
 
 class BaseImageLayer:
@@ -106,6 +77,30 @@ class BaseImageLayer:
         mode = 0o755 if os.access(source, os.X_OK) else 0o644
         # ldd reports the libraries of conda's Python by several paths such as bin/../lib/libz.so.
         self.add(path or os.path.normpath(source).lstrip("/"), source.read_bytes(), mode)
+
+    def copy_programs(self, programs: Mapping[str, Path]) -> None:
+        """Put programs into /bin. Names of one file become links: Rust's coreutils are one file of over 10 MB."""
+        names: dict[tuple[int, int], str] = {}
+        for name, program in programs.items():
+            status = program.stat()
+            first_name = names.setdefault((status.st_dev, status.st_ino), name)
+            if first_name == name:
+                self.copy(program, f"bin/{name}")
+            else:
+                self.add_link(f"bin/{name}", first_name)
+
+    def copy_libraries(self, libraries: Sequence[Path]) -> None:
+        """Put shared libraries at their paths, and link them from the folder of the C library.
+
+        The image has no ld.so.cache and no LD_LIBRARY_PATH, so its loader would not look in /usr/local/lib.
+        """
+        libc = next((library for library in libraries if library.name.startswith("libc.so")), None)
+        for library in libraries:
+            self.copy(library)
+            if libc:
+                self.add_link(
+                    os.path.normpath(libc.with_name(library.name)).lstrip("/"), os.path.normpath(library)
+                )
 
     def add_folder(self, path: str, mode: int) -> None:
         """Make an empty folder at `path`."""
@@ -173,18 +168,16 @@ def build_host_tools_layer() -> BaseImageLayer | None:
     python = find_python_interpreter()
     standard = Path(sysconfig.get_path("stdlib", vars={"installed_base": sys.base_prefix})).resolve()
     layer = BaseImageLayer()
-    for name, program in tools.items():
-        layer.copy(program, f"bin/{name}")
+    layer.copy_programs(tools)
     layer.copy(python)
     layer.add_link("bin/python3", str(python))
     modules = list(_list_stdlib_files(standard))
     for module in modules:
         layer.copy(module)
     loaded = [python, *tools.values(), *(module for module in modules if ".so" in module.suffixes)]
-    for library in list_shared_libraries(loaded):
-        layer.copy(library)
-    layer.add("bin/httpd", HTTPD.format(python=python).encode(), 0o755)
-    layer.add("bin/wget", WGET.format(python=python).encode(), 0o755)
+    layer.copy_libraries(list_shared_libraries(loaded))
+    for name in ("httpd", "wget"):
+        layer.add(f"bin/{name}", b"#!/bin/python3 -IS\n" + (STAND_INS / f"{name}.py").read_bytes(), 0o755)
     return layer
 
 

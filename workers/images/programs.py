@@ -51,10 +51,8 @@ class ProgramImage:
             name: file for name in (*self.needed, *self.optional) if (file := find_host_program(name))
         }
         layer = BaseImageLayer()
-        for name, file in programs.items():
-            layer.copy(file, f"bin/{name}")
-        for library in list_shared_libraries(programs.values()):
-            layer.copy(library)
+        layer.copy_programs(programs)
+        layer.copy_libraries(list_shared_libraries(programs.values()))
         return layer
 
     def ensure(self, engine: Engine, lock: Path) -> None:

@@ -18,13 +18,12 @@ from typing import Any
 from urllib.parse import quote
 
 from django.conf import settings
-from docker.errors import APIError, ImageNotFound
+from docker.errors import APIError
 from docker.types import Mount
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.rules.browsing import FOR_SSH, SCAN
-from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import open_hijacked_stream
@@ -121,14 +120,9 @@ class SidecarTerminal:
                 )
                 return str(container["Id"])
 
-            try:
-                self._container = create()
-            except ImageNotFound:
-                with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
-                    base.ensure_base_image(
-                        client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON
-                    )
-                self._container = create()
+            self._container = base.run_with_helper_image(
+                client, settings.DMS_HOME.path("run", "base-image.lock"), create
+            )
         try:
             path = f"/containers/{quote(self._container)}/attach?stream=1&stdin=1&stdout=1&stderr=1"
             self._connection, buffered = open_hijacked_stream(engine, path, {})

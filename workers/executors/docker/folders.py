@@ -9,6 +9,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from django.conf import settings
@@ -18,8 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.selinux import UNCONFINED
-from workers.images import pull
-from workers.images.base import REFERENCE
+from workers.images import base
 from workers.images.engine_requests import post_and_wait
 
 MOUNT_POINT = "/volumes"
@@ -39,14 +39,6 @@ def remove_folder_as_root(folder: Path) -> None:
 
 def _run_as_root(folder: Path, argv: Sequence[str]) -> str:
     """Run a command in a container that sees only `folder`, at PLACE, and return its output."""
-    pull.obtain_image(
-        ENGINE,
-        REFERENCE,
-        lock_path=settings.DMS_HOME.path("run", "base-image.lock"),
-        timeout_s=NUMBERS.docker_timeout_s,
-        progress=lambda text: None,
-        cancelled=lambda: False,
-    )
     with ENGINE.translate_errors(f"reading {folder}", Cause.ENGINE_UNREACHABLE):
         client = ENGINE.client()
         bind = client.create_host_config(
@@ -54,14 +46,18 @@ def _run_as_root(folder: Path, argv: Sequence[str]) -> str:
             network_mode="none",
             security_opt=[UNCONFINED],
         )
-        container = client.create_container(
-            REFERENCE,
+        create = partial(
+            client.create_container,
+            base.WITH_PYTHON,
             entrypoint=list(argv),
             command=[],
             host_config=bind,
             user="0:0",
             use_config_proxy=False,
             name=f"dms-volume-{uuid.uuid4().hex[:12]}",
+        )
+        container = base.run_with_helper_image(
+            client, settings.DMS_HOME.path("run", "base-image.lock"), create
         )
         try:
             client.start(container)

@@ -9,12 +9,12 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from docker.errors import ImageNotFound, NotFound
+from docker.errors import NotFound
 
-from capabilities.config.numbers import NUMBERS
 from node.firewall.rules.egress import FirewallVerification
 from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
@@ -154,12 +154,9 @@ class FirewallVerifier:
         self._remove(role)
         host: HostConfig = {"NetworkMode": network, "LogConfig": {"Type": "json-file"}}
         spec = build_firewall_container(self._engine, self._node_did, base.WITH_PYTHON, command, **host)
-        try:
-            client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
-        except ImageNotFound:
-            with hold_file_lock(self._image_lock):
-                base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON)
-            client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
+        base.run_with_helper_image(
+            client, self._image_lock, partial(client.create_container_from_config, spec, name=name)
+        )
         client.start(name)
         return name
 

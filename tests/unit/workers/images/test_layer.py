@@ -14,3 +14,27 @@ def test_library_found_by_relative_rpath_is_stored_once(tmp_path: Path) -> None:
     with tarfile.open(fileobj=io.BytesIO(layer.build_tar())) as archive:
         names = archive.getnames()
     assert [name for name in names if "libz" in name or ".." in name] == [f"{tmp_path}/libz.so".lstrip("/")]
+
+
+def list_links(layer: BaseImageLayer) -> dict[str, str]:
+    with tarfile.open(fileobj=io.BytesIO(layer.build_tar())) as archive:
+        return {entry.name: entry.linkname for entry in archive if entry.issym()}
+
+
+def test_program_with_several_names_is_stored_once(tmp_path: Path) -> None:
+    (tmp_path / "cat").touch()
+    (tmp_path / "sed").touch()
+    (tmp_path / "ls").hardlink_to(tmp_path / "cat")
+    layer = BaseImageLayer()
+    layer.copy_programs({name: tmp_path / name for name in ("cat", "ls", "sed")})
+    assert list_links(layer) == {"bin/ls": "cat"}
+
+
+def test_library_outside_the_default_folders_is_linked_beside_libc(tmp_path: Path) -> None:
+    libc, libpython = tmp_path / "lib/libc.so.6", tmp_path / "local/libpython3.so"
+    for library in (libc, libpython):
+        library.parent.mkdir()
+        library.touch()
+    layer = BaseImageLayer()
+    layer.copy_libraries([libc, libpython])
+    assert list_links(layer) == {f"{tmp_path}/lib/libpython3.so".lstrip("/"): str(libpython)}

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from django.conf import settings
-from docker.errors import APIError, ImageNotFound
+from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
 from node.workers.locks import hold_file_lock
@@ -137,7 +137,7 @@ def _build_holder_document(container: Container, subpaths: Sequence[Subpath]) ->
         # Docker relabels a volume in `Mounts` for SELinux, and this folder is not checked yet.
         binds.append(f"{subpath.name}:/part/{number}:ro,nocopy")
     return {
-        "Image": base.REFERENCE,
+        "Image": base.WITH_PYTHON,
         "Entrypoint": ["sh", "-c", HOLDER, "holder"],
         "Cmd": [subpath.path for subpath in subpaths],
         "User": "0:0",
@@ -151,12 +151,11 @@ def _build_holder_document(container: Container, subpaths: Sequence[Subpath]) ->
 def _start_holder(engine: Engine, document: NewContainer, stack: ExitStack) -> bytes:
     """Start the holder, which lasts as long as `stack`, and return its answer."""
     client = engine.client()
-    try:
-        holder = stack.enter_context(create_temporary_container(engine, document))
-    except ImageNotFound:
-        with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
-            base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s)
-        holder = stack.enter_context(create_temporary_container(engine, document))
+    holder = base.run_with_helper_image(
+        client,
+        settings.DMS_HOME.path("run", "base-image.lock"),
+        lambda: stack.enter_context(create_temporary_container(engine, document)),
+    )
     connection, buffered = open_hijacked_stream(
         engine, f"/containers/{holder}/attach?stream=1&stdin=1&stdout=1", {}
     )
