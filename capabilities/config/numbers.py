@@ -409,6 +409,8 @@ class Numbers(BidNumbers):
     results_measure_s: float = 5.0  # for `du` in a running job
     upload_grant_s: float = 2.0  # an upload writes for at least so long before its limits are measured again
     upload_wait_s: float = 15.0  # it waits so long for disk space that other uploads have reserved
+    # A large cache is measured again when the free space of its disk has changed by so much, or after `volume_idle_s`.
+    job_cache_drift_bytes: int = 32 * (1 << 20)
     volume_idle_s: float = 600.0  # between two measurements of a volume to which no job writes
     volume_remote_s: float = 30.0  # between two questions to a site about the volumes that it has of this one
     volume_rooted_s: float = 600.0  # for a container that reads folders which this process may not read
@@ -429,6 +431,7 @@ class Numbers(BidNumbers):
     versions_kept: int = 5  # of a deployment, whose images and files do not expire
     image_kept_s: float = 14 * 86_400.0
     image_build_s: float = 3_600.0  # a build may stand still for so long, and a guest's may take so long
+    job_cache_kept_s: float = 30 * 86_400.0  # for a person's cache that no job uses
     image_failure_kept_s: float = 86_400.0  # for the reason of a pull that failed
     executors_check_s: float = 30.0
     firewall_keep_s: float = 2.0  # the watchdog compares the table with its rules so often

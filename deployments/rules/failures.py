@@ -43,6 +43,7 @@ class Cause(StrEnum):
     ENGINE_UNREACHABLE = "engine_unreachable"
     ENGINE_RESTARTED = "engine_restarted"
     CUT_OFF = "cut_off"
+    CACHE_FULL = "cache_full"  # its cache has to be cleared, so that it has space
     GONE = "gone"
     STOPPED = "stopped"
     UNHEALTHY = "unhealthy"
@@ -142,6 +143,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "a machine that reaches its site",
         "it restarts when the machine is back, or on another one (failure_recovery: redeploy)",
     ),
+    Cause.CACHE_FULL: ("space beside its cache", "wait: it restarts with an empty cache"),
     Cause.REFUSED: ("a site that keeps its place free", "start it again later, or deploy it again"),
     Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "fix what it depends on, and start both again"),
     Cause.NODE_LOST: (
@@ -182,8 +184,9 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
 }
 DEFAULT_EXPLANATION = ("a service that runs without failure", LOG_HINT)
-# The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
-MACHINE_CAUSES: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
+# The machine caused these ends, not the workload: its engine restarted, the node was cut off from its site, or it
+# needed the space of a cache.
+MACHINE_CAUSES: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF, Cause.CACHE_FULL})
 # An instance with one of these causes may still run, so a later report of its machine counts.
 UNCONFIRMED_CAUSES: Final = frozenset({Cause.UNCONFIRMED, Cause.ABANDONED})
 ENDED_BY_PROVIDER: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)

@@ -6,7 +6,7 @@ Jobs draw on several *pools* at once, such as the node's offer and their owner's
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from capabilities.rules.product import DMS
@@ -21,6 +21,7 @@ class DiskUse:
     """The disk of one running allocation.
 
     `results_bytes` is the size of its results now, and `archive_bytes` that of the results of its previous attempt.
+    `cache_bytes` is the part of `used_bytes` that stands for its cache.
     """
 
     allocation_id: str
@@ -29,6 +30,7 @@ class DiskUse:
     uses_free_disk: bool = False
     results_bytes: int = 0
     archive_bytes: int = 0
+    cache_bytes: int = 0
 
     @property
     def copy_bytes(self) -> int:
@@ -58,6 +60,60 @@ class DiskPool:
         """Return the pool in which `uses` take what they need beyond their reservations."""
         left_bytes = unreserved_bytes - sum(use.excess_bytes for use in uses)
         return cls(name, left_bytes, {use.allocation_id for use in uses})
+
+
+@dataclass(frozen=True, slots=True)
+class CacheSize:
+    """A cache that no job uses."""
+
+    volume_id: int
+    owner_id: int | None
+    used_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Shortage:
+    """The bytes by which a limit is exceeded, if they are positive. A limit without an owner holds for all."""
+
+    missing_bytes: int
+    owner_id: int | None = None
+
+
+def add_cache_to_uses(cache_bytes: int, uses: Sequence[DiskUse]) -> list[DiskUse]:
+    """Return the disks of the jobs that share a cache, with what their reservations leave uncovered of it.
+
+    That part is free disk. If some of the jobs have asked for free disk, the others do not answer for it.
+    """
+    unused_bytes = [max(0, use.reserved_bytes - use.used_bytes) for use in uses]
+    uncovered_bytes = cache_bytes - sum(unused_bytes)
+    if uncovered_bytes <= 0:
+        return list(uses)
+    payers = [use for use in uses if use.uses_free_disk] or uses
+    charged = []
+    for use, covered_bytes in zip(uses, unused_bytes, strict=True):
+        part_bytes = covered_bytes + (-(-uncovered_bytes // len(payers)) if use in payers else 0)
+        charged.append(
+            replace(
+                use,
+                used_bytes=use.used_bytes + part_bytes,
+                cache_bytes=part_bytes,
+                uses_free_disk=use in payers,
+            )
+        )
+    return charged
+
+
+def choose_caches_to_clear(caches: Sequence[CacheSize], shortages: Iterable[Shortage]) -> list[CacheSize]:
+    """Return the first of the caches whose space ends each shortage, as far as they can."""
+    chosen: list[CacheSize] = []
+    for shortage in shortages:
+        counted = [cache for cache in caches if shortage.owner_id in (None, cache.owner_id)]
+        missing_bytes = shortage.missing_bytes - sum(cache.used_bytes for cache in counted if cache in chosen)
+        for cache in counted:
+            if missing_bytes > 0 and cache not in chosen:
+                chosen.append(cache)
+                missing_bytes -= cache.used_bytes
+    return chosen
 
 
 def find_emptiest_pool(use: DiskUse, pools: Iterable[DiskPool]) -> DiskPool:
@@ -93,7 +149,9 @@ def choose_jobs_to_stop(uses: Iterable[DiskUse], pools: Iterable[DiskPool]) -> d
 
 def describe_exhausted_pool(use: DiskUse, pool: DiskPool) -> str:
     """Return why a job ends."""
-    text = f"no space is left in {pool.name}; it wrote {format_byte_size(use.used_bytes)}"
+    text = f"no space is left in {pool.name}; it wrote {format_byte_size(use.used_bytes - use.cache_bytes)}"
+    if use.cache_bytes:
+        text += f", besides {format_byte_size(use.cache_bytes)} in its cache"
     if use.copy_bytes:
         text += f", and copies of its results need {format_byte_size(use.copy_bytes)} more"
     return text

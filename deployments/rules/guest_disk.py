@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from node.machine.rules.quantities import format_byte_size
+
 # The keys are fields of the message `SiteDisk`.
 DISK_LABELS: Final = {
     "ResultsBytes": "results",
@@ -12,5 +14,12 @@ DISK_LABELS: Final = {
     "DatasetsBytes": "datasets",
     "VolumesBytes": "volumes",
     "ImagesBytes": "images",
+    "CachesBytes": "caches",
     "KeptContainersBytes": "kept containers",
 }
+
+
+def describe_cleared_caches(cleared_bytes: int, in_use_bytes: int) -> str:
+    """Return what a request to clear the caches of guests has achieved."""
+    text = f"cleared {format_byte_size(cleared_bytes)} of caches" if cleared_bytes else "cleared no cache"
+    return f"{text}; running jobs still use {format_byte_size(in_use_bytes)}" if in_use_bytes else text

@@ -315,6 +315,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_LOG_KEPT_S", "How long the logs and results of ended deployments are kept."),
         V("DMS_SCHEDULE_RUNS_KEPT", "How many runs of a [schedule](schedules.md#runs) are kept."),
         V("DMS_FILES_KEPT_S", "How long unused uploads are kept."),
+        V("DMS_JOB_CACHE_KEPT_S", "How long an unused [cache of jobs](job-cache.md) is kept."),
         V("DMS_IMAGE_KEPT_S", "How long unused container images are kept."),
         V("DMS_USAGE_KEPT_S", "How long hourly usage records are kept."),
         V("DMS_CHARGES_KEPT_S", "How long cost records are kept."),

@@ -66,6 +66,7 @@ RULES: Final = (
         ("work/volumes/*/.datasets",),
         each=True,
     ),
+    ExclusionRule("the caches of jobs, which fill again by themselves", ("work/volumes/*/.job-cache",)),
     VOLUMES,
     RESULTS,
     LOGS,

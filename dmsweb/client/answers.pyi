@@ -239,6 +239,8 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/node/onboarding/goodbye"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> GoodbyeResponse: ...
     @overload
+    def __call__(self, path: Literal["/dms/node/onboarding/lending/caches/clear"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ClearedCaches: ...
+    @overload
     def __call__(self, path: Literal["/dms/node/onboarding/lending/clean"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Leftovers: ...
     @overload
     def __call__(self, path: Literal["/dms/node/onboarding/lending/pause", "/dms/node/onboarding/lending/status"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> LendingResponse: ...
@@ -626,6 +628,8 @@ class Helper(Protocol):
     def __call__(self, session: object, path: Literal["/dms/node/metrics/get"], payload: Mapping[str, object], *, yes: bool = ...) -> MetricsResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/onboarding/goodbye"], payload: Mapping[str, object], *, yes: bool = ...) -> GoodbyeResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/node/onboarding/lending/caches/clear"], payload: Mapping[str, object], *, yes: bool = ...) -> ClearedCaches: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/onboarding/lending/clean"], payload: Mapping[str, object], *, yes: bool = ...) -> Leftovers: ...
     @overload
@@ -1045,6 +1049,7 @@ ChannelListResponse = TypedDict("ChannelListResponse", {"Channels": list[Channel
 ChannelSecretResponse = TypedDict("ChannelSecretResponse", {"Name": str, "Way": str, "Shown": str, "Kinds": list[str], "On": bool, "Lacks": str, "Secret": str})
 CheckedEndpoint = TypedDict("CheckedEndpoint", {"Mode": str, "State": str, "Detail": str, "Relay": str, "Addresses": list[str]})
 CheckedSite = TypedDict("CheckedSite", {"DID": str, "Name": str, "Outgoing": bool, "Incoming": NotRequired[bool], "Via": str, "Relayed": NotRequired[bool], "RTT": NotRequired[float], "Problem": str, "Effect": str, "Hint": str})
+ClearedCaches = TypedDict("ClearedCaches", {"ClearedBytes": int, "InUseBytes": int})
 ClientEntry = TypedDict("ClientEntry", {"ID": str, "Name": str, "PublicKey": str, "CreatedBy": str, "CreatedAt": str, "ExpiresAt": str, "Connected": bool, "Tunnel": NotRequired[Tunnel], "Configuration": str, "Problem": str})
 Clients = TypedDict("Clients", {"Clients": list[ClientEntry]})
 CommitResponse = TypedDict("CommitResponse", {"Ports": dict[str, list[GivenPort]], "Host": str, "Until": str})
@@ -1356,7 +1361,7 @@ ShareResponse = TypedDict("ShareResponse", {"ID": str, "Shared": list[PartyEntry
 Signature = TypedDict("Signature", {"did": str, "signature": str})
 SignedStatement = TypedDict("SignedStatement", {"signatures": list[Signature], "acts": list[Act], "digest": str, "statement": Body})
 SiteCosts = TypedDict("SiteCosts", {"DID": str, "Name": str, "Given": Figures, "Taken": Figures, "Balance": list[MoneyAmount], "Signed": bool})
-SiteDisk = TypedDict("SiteDisk", {"Site": str, "DID": str, "Ended": bool, "TotalBytes": int, "ResultsBytes": int, "LogsBytes": int, "UploadsBytes": int, "DatasetsBytes": int, "VolumesBytes": int, "ImagesBytes": int, "KeptContainersBytes": int})
+SiteDisk = TypedDict("SiteDisk", {"Site": str, "DID": str, "Ended": bool, "TotalBytes": int, "ResultsBytes": int, "LogsBytes": int, "UploadsBytes": int, "DatasetsBytes": int, "VolumesBytes": int, "ImagesBytes": int, "CachesBytes": int, "KeptContainersBytes": int})
 SiteSetting = TypedDict("SiteSetting", {"value": bool | int | str, "variable": str, "from_environment": bool})
 SiteSettingsResponse = TypedDict("SiteSettingsResponse", {"name": str, "earlier_address": str, "settings": dict[str, SiteSetting]})
 Size = TypedDict("Size", {"size": int})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.statements import Statement, statement
@@ -189,3 +190,29 @@ class BuildCachesDeleted(Statement):
 
     def describe(self) -> str:
         return f"deleted caches of builds ({format_byte_size(self.size_bytes)})"
+
+
+class ClearingCause(StrEnum):
+    """Why a machine has cleared a cache by itself."""
+
+    SPACE_NEEDED = "space_needed"
+    UNUSED = "unused"
+    OWNER_LEFT = "owner_left"
+
+
+@statement("cache_cleared")
+class CacheCleared(Statement):
+    """The machine has cleared the cache of a person's jobs. `owner` is that person, or their site."""
+
+    owner: str
+    size_bytes: int
+    cause: ClearingCause
+
+    def describe(self) -> str:
+        reasons = {
+            ClearingCause.SPACE_NEEDED: "its space was needed",
+            ClearingCause.UNUSED: "no job has used it for a long time",
+            ClearingCause.OWNER_LEFT: "its owner can no longer run jobs here",
+        }
+        cache = f"a cache of {self.owner}" if self.owner else "a cache"
+        return f"cleared {cache} ({format_byte_size(self.size_bytes)}): {reasons[self.cause]}"

@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from node.volume.rules import JOB_CACHE_VOLUME, compute_settled_bytes
 
 
 class Volume(Recorded):
@@ -181,3 +182,12 @@ class Volume(Recorded):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def is_job_cache(self) -> bool:
+        """Whether this is the cache of a person's jobs; see `node.volume.caches`."""
+        return self.name == JOB_CACHE_VOLUME
+
+    def update_settled_bytes(self) -> None:
+        """Derive `settled_bytes` from the size and the charges, without saving."""
+        self.settled_bytes = 0 if self.is_job_cache else compute_settled_bytes(self.used_bytes, self.charges)

@@ -3,6 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
+
+# The volume that holds the cache of a person's jobs.
+JOB_CACHE_VOLUME: Final = ".job-cache"
+# The empty folders of a cache take up to so much.
+EMPTY_CACHE_BYTES: Final = 8 << 10
 
 
 def distribute_volume_charges(

@@ -13,7 +13,7 @@ from node.machine.signals import capacity_freed
 from node.models import Node, Volume
 from node.pages.live import publish_live_update
 from node.volume.person_keys import derive_keeper_folder, extract_owner_folder
-from node.volume.rules import compute_settled_bytes, distribute_volume_charges
+from node.volume.rules import JOB_CACHE_VOLUME, distribute_volume_charges
 
 # Prefix of the name of a volume that will be deleted. No other volume can have such a name.
 DELETED_PREFIX = ".deleted-"
@@ -40,13 +40,13 @@ def record_volume_size(
     """
     with transaction.atomic():
         row = Volume.objects.select_for_update().filter(pk=key).first()
-        if row is None or (row.measured_at is not None and row.measured_at > started_at):
+        if row is None or row.delete_wanted or (row.measured_at is not None and row.measured_at > started_at):
             return row
         before = row.settled_bytes
         if row.measured_at is not None:
             row.charges = distribute_volume_charges(used_bytes - row.used_bytes, row.charges, written)
         row.used_bytes, row.measured_at = used_bytes, started_at
-        row.settled_bytes = compute_settled_bytes(used_bytes, row.charges)
+        row.update_settled_bytes()
         row.save(update_fields=["used_bytes", "settled_bytes", "charges", "measured_at"])
         if row.settled_bytes != before:
             publish_live_update(f"node.{row.node_id}")
@@ -74,14 +74,15 @@ def settle_volume_charges(allocation_ids: Iterable[str], node_ids: Iterable[obje
     for row in busy.filter(pk__in=charged).select_for_update():
         if ids & row.charges.keys():
             row.charges = {name: charge for name, charge in row.charges.items() if name not in ids}
-            row.settled_bytes = compute_settled_bytes(row.used_bytes, row.charges)
+            row.update_settled_bytes()
             row.save(update_fields=["charges", "settled_bytes"])
 
 
 def sum_charges_by_allocation(node: Node) -> dict[str, int]:
-    """Return how many bytes each allocation of the node has added to its volumes since it began."""
+    """Return how many bytes each allocation of the node has added to its volumes since it began, without caches."""
     totals: dict[str, int] = {}
-    for charges in Volume.objects.filter(node=node).exclude(charges={}).values_list("charges", flat=True):
+    written = Volume.objects.filter(node=node).exclude(charges={}).exclude(name=JOB_CACHE_VOLUME)
+    for charges in written.values_list("charges", flat=True):
         for name, charge in charges.items():
             totals[name] = totals.get(name, 0) + max(0, charge)
     return totals
@@ -128,6 +129,8 @@ def sync_volume_rows(node: Node, on_disk: Collection[tuple[str, str]], scanned_a
             mark_volume_present(row)
         elif row.incoming_at or row.renamed_from:
             continue
+        elif row.is_job_cache:
+            request_volume_deletion(row)  # unless a job is about to create its folder
         elif row.name.startswith(".") or row.owner_id is None:
             delete_volume_row(row)  # no ensemble can name it
         elif not row.charges and row.created_at < scanned_at:

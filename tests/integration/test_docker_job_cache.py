@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import uuid
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from docker import DockerClient
 
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.starting import job_cache
-from workers.storage.cache.folders import get_cache_folder
+from workers.images.base import REFERENCE
+from workers.storage.cache.folders import create_cache_folder, get_cache_folder
 
 pytestmark = pytest.mark.ci
 
@@ -43,3 +49,51 @@ def test_job_runs_without_a_cache_that_the_engine_cannot_find(
     monkeypatch.setattr(job_cache, "create_cache_folder", skip_creation)
 
     assert run_job(rig, 'echo "${UV_CACHE_DIR-unset}"; test ! -e /.dms/cache') == "unset"
+
+
+@pytest.fixture
+def image_with_models(rig: Rig, docker_client: DockerClient, tmp_path: Path) -> Iterator[str]:
+    """An image whose user has a name, and a model in their home."""
+    rig.docker.build_own_images()
+    context = tmp_path / "context"
+    (context / "root/home/app/.cache/huggingface/hub/model").mkdir(parents=True)
+    (context / "root/etc").mkdir()
+    (context / "root/etc/passwd").write_text("app:x:1234:1234::/home/app:/bin/sh\n")
+    (context / "Dockerfile").write_text(f"FROM {REFERENCE}\nCOPY root /\nUSER app\nENV PIP_CACHE_DIR=/own\n")
+    name = f"dms-test/models-{uuid.uuid4().hex}:1"
+    docker_client.images.build(path=str(context), tag=name, rm=True)
+    yield name
+    docker_client.images.remove(name, force=True)
+
+
+def test_image_chooses_the_user_and_keeps_its_own_folders(rig: Rig, image_with_models: str) -> None:
+    run_job(rig, COUNT_RUNS, user="1234")
+
+    output = run_job(
+        rig, f'{COUNT_RUNS}; echo "${{HF_HUB_CACHE-unset}} $PIP_CACHE_DIR"', image=image_with_models
+    )
+
+    assert output.split() == ["2", "unset", "/own"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a folder away")
+def test_pip_gets_a_folder_of_root_where_the_site_is_not_root(rig: Rig) -> None:
+    folder = get_cache_folder(rig.home, "did:key:ann", "")
+    create_cache_folder(folder)
+    os.chown(folder, 1000, 1000)
+
+    assert run_job(rig, 'stat -c %u "$PIP_CACHE_DIR"', read_only=True) == "0"
+
+
+def test_kept_container_is_read_and_resumed_after_its_cache_was_cleared(rig: Rig) -> None:
+    cache = get_cache_folder(rig.home, "did:key:ann", "")
+    command = ("sh", "-c", f"echo >> /attempts; wc -l < /attempts; {COUNT_RUNS}")
+    options: dict[str, Any] = {"params": {"keep_container": True}, "cache": cache}
+    first, _ = rig.run(*command, **options)
+
+    shutil.rmtree(cache.parent)
+    _, chunks = rig.docker.open_archive(first.execution_id, "/attempts")
+    assert b"attempts" in b"".join(chunks)
+
+    shutil.rmtree(cache.parent)
+    assert rig.run(*command, attempt=2, **options)[1].split() == ["2", "1"]

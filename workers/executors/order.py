@@ -111,8 +111,8 @@ class WorkOrder:
     gpus: tuple[GpuDocument, ...] = ()
     ports: tuple[PortBinding, ...] = ()
     mounts: tuple[Mount, ...] = ()
-    # A job's folder in its person's cache, which the executor creates. If only the image names a user, the executor
-    # takes that user's folder beside it.
+    # A job's folder in its person's cache, which the executor creates. If only the image knows the user's id, the
+    # executor takes that user's folder beside it.
     cache: Path | None = None
     # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
     image: PinnedImage = PinnedImage()

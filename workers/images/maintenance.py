@@ -49,6 +49,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.runtime.pool import send_once
+from workers.storage.cache.maintenance import maintain_caches
 
 if TYPE_CHECKING:
     from workers.executors.docker.executor import DockerExecutor
@@ -278,7 +279,7 @@ def pull_requested_image(node: Node, inventory: ImageInventory, row: Image) -> N
 
 
 def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
-    """Do work that may pull an image. While the disk is too full for it, delete unused images and try again.
+    """Do work that may pull an image. While the disk is too full, delete unused caches, then images, and try again.
 
     If nothing is left to delete, the ExecutorError says what holds the disk. New images are listed and count at once.
     """
@@ -291,13 +292,14 @@ def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
 
 
 def _retry_on_full_disk(node: Node, work: Callable[[], Result]) -> Result:
-    for shortfall_bytes in RECLAIM_STEPS_BYTES:
+    steps = list(RECLAIM_STEPS_BYTES)
+    while steps:
         try:
             return work()
         except ExecutorError as error:
             if FULL not in error.detail.lower():
                 raise
-            if not maintain_images(node, shortfall_bytes):
+            if not (maintain_caches(node, steps[0]) or maintain_images(node, steps.pop(0))):
                 detail = f"{error.detail}; {describe_disk_usage(node)}"
                 raise ExecutorError(error.cause, detail, transient=error.transient) from error
     return work()

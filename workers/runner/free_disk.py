@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 import re
 import threading
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from django.core.cache import cache
@@ -16,19 +18,25 @@ from deployments.models import Allocation
 from deployments.rules.free_disk import (
     DiskPool,
     DiskUse,
+    add_cache_to_uses,
     choose_jobs_to_stop,
     describe_exhausted_pool,
     estimate_disk_limit,
     find_emptiest_pool,
 )
 from node.capability.rules.preferences import get_guest_grace_s
-from node.models import Node
+from node.machine.rules.quantities import format_byte_size
+from node.models import Node, Volume
+from node.volume.caches import list_caches
+from node.volume.rules import compute_settled_bytes
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import CommandTimeoutError
 from workers.runner.request import get_allocation_executor
+from workers.storage.cache.maintenance import maintain_caches
+from workers.storage.cache.services import get_overfull_marker
 from workers.storage.files.snapshot_folders import reclaim_snapshot_space
 from workers.storage.files.stored_results import measure_newest_archive
-from workers.storage.volume.disk_pools import RealDisk, measure_disk_pools, measure_real_disk
+from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
 from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit, warn_near_results_limit
 
 logger = logging.getLogger(__name__)
@@ -40,6 +48,18 @@ _DU_TOTAL: Final = re.compile(rb"^([0-9]{1,15})\ttotal$", re.MULTILINE)
 def enforce_free_disk(node: Node, used: Mapping[Allocation, int]) -> set[Allocation]:
     """End the jobs for which no space is left, and return them. `used` has the bytes of each running allocation."""
     uses = {allocation: _measure_use(allocation, used_bytes) for allocation, used_bytes in used.items()}
+    caches = list(list_caches().filter(node=node).exclude(charges={})) if uses else []
+    for cache_row in caches:
+        sharers = [allocation for allocation in uses if allocation.pk in cache_row.charges]
+        charged = add_cache_to_uses(cache_row.used_bytes, [uses[allocation] for allocation in sharers])
+        uses.update(zip(sharers, charged, strict=True))
+    ending = _end_jobs_without_space(node, uses, caches)
+    return ending | _interrupt_for_clearing(caches, uses.keys() - ending)
+
+
+def _end_jobs_without_space(
+    node: Node, uses: Mapping[Allocation, DiskUse], caches: Sequence[Volume]
+) -> set[Allocation]:
     jobs = {
         allocation: use
         for allocation, use in uses.items()
@@ -49,19 +69,54 @@ def enforce_free_disk(node: Node, used: Mapping[Allocation, int]) -> set[Allocat
         return set()  # a reservation is always available, so skip the queries
     disk = measure_real_disk()
     pools = measure_disk_pools(node, uses, disk)
-    # Running jobs matter more than snapshots of their results.
-    if choose_jobs_to_stop(uses.values(), pools) and sum(map(reclaim_snapshot_space, uses)):
-        disk = measure_real_disk()
-        pools = measure_disk_pools(node, uses, disk)
-    exhausted = choose_jobs_to_stop(uses.values(), pools)
+    # Running jobs matter more than unused caches, and than snapshots of their results.
+    for reclaim_space in (
+        partial(maintain_caches, node, -pools[0].left_bytes),
+        lambda: sum(map(reclaim_snapshot_space, uses)),
+    ):
+        if choose_jobs_to_stop(uses.values(), pools) and reclaim_space():
+            disk = measure_real_disk()
+            pools = measure_disk_pools(node, uses, disk)
+    exhausted = {
+        use: pool
+        for use, pool in choose_jobs_to_stop(uses.values(), pools).items()
+        if not _mark_cache_if_overfull(use, pool, caches)
+    }
     for allocation, use in jobs.items():
         if use in exhausted:
-            _end_job(allocation, use, exhausted[use], disk)
+            # A new checkpoint is written beside the old one, and then the results are copied.
+            can_save = disk.free_bytes - 2 * use.results_bytes > disk.reserve_bytes // 2
+            detail = describe_exhausted_pool(use, exhausted[use])
+            _end_job(allocation, Cause.DISK_LIMIT, detail, can_save=can_save)
         else:
             pool = find_emptiest_pool(use, pools)
             limit_bytes = estimate_disk_limit(use, pool)
             warn_near_disk_limit(allocation, use.used_bytes, limit_bytes, limited_by=pool.name)
     return {allocation for allocation, use in jobs.items() if use in exhausted}
+
+
+def _mark_cache_if_overfull(use: DiskUse, pool: DiskPool, caches: Sequence[Volume]) -> bool:
+    """Mark a job's cache for clearing if the files of earlier jobs take the space that it lacks."""
+    for cache_row in caches:
+        earlier_bytes = compute_settled_bytes(cache_row.used_bytes, cache_row.charges)
+        if use.allocation_id in cache_row.charges and pool.left_bytes + earlier_bytes >= 0:
+            with suppress(OSError):  # the disk is too full even for this
+                get_overfull_marker(cache_row.folder).touch()
+                return True
+    return False
+
+
+def _interrupt_for_clearing(caches: Sequence[Volume], running: Collection[Allocation]) -> set[Allocation]:
+    """Interrupt the jobs whose cache is marked for clearing, and return them. They restart by themselves."""
+    interrupted = set()
+    for cache_row in caches:
+        if get_overfull_marker(cache_row.folder).exists():
+            detail = f"no space is left beside its cache of {format_byte_size(cache_row.used_bytes)}, which is cleared"
+            disk = measure_real_disk()
+            for job in (allocation for allocation in running if allocation.pk in cache_row.charges):
+                _end_job(job, Cause.CACHE_FULL, detail, can_save=disk.free_bytes > disk.reserve_bytes // 2)
+                interrupted.add(job)
+    return interrupted
 
 
 def _measure_use(allocation: Allocation, used_bytes: int) -> DiskUse:
@@ -116,15 +171,13 @@ def measure_results(allocation: Allocation) -> int | None:
     return int(total[1]) << 10 if total else None
 
 
-def _end_job(allocation: Allocation, use: DiskUse, pool: DiskPool, disk: RealDisk) -> None:
+def _end_job(allocation: Allocation, cause: Cause, detail: str, *, can_save: bool) -> None:
     """Ask a job to save and end. Kill it if that would take too much of the owner's reserve, also at a later check."""
-    executor, detail = get_allocation_executor(allocation), describe_exhausted_pool(use, pool)
-    # A new checkpoint is written beside the old one, and then the results are copied.
-    can_save = disk.free_bytes - 2 * use.results_bytes > disk.reserve_bytes // 2
+    executor = get_allocation_executor(allocation)
     try:
         if not can_save:
-            executor.kill(allocation.execution_id, Cause.DISK_LIMIT, detail)
-        elif executor.remember_cause(allocation.execution_id, Cause.DISK_LIMIT, detail):
+            executor.kill(allocation.execution_id, cause, detail)
+        elif executor.remember_cause(allocation.execution_id, cause, detail):
             grace_s = resolve_stop_timeout_s(allocation.parsed_spec)
             if allocation.deployment.site:
                 grace_s = min(grace_s, get_guest_grace_s(allocation.node.preferences))

@@ -34,6 +34,7 @@ from deployments.storage.secret.services import load_secret_masks
 from deployments.storage.volume.services import describe_stopping_writer
 from deployments.storage.volume.unnamed import VolumeBusyError, record_unused_volumes
 from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.images.maintenance import run_reclaiming_disk
 from workers.network import membership_sync
@@ -43,6 +44,8 @@ from workers.runner.health.runner import HEALTH_WAKEUP
 from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
+from workers.storage.cache.maintenance import maintain_caches
+from workers.storage.cache.services import use_cache_from_start
 from workers.storage.files.inputs import attach_input_files
 from workers.storage.files.restoring import ResultsUnavailableError
 from workers.storage.secret.delivery import SecretsUnavailableError, attach_secrets
@@ -173,12 +176,15 @@ def _launch(job: InstanceWork) -> Execution:
     if allocation.parsed_spec.is_load_balanced:
         # Before the launch, so that the start fails if the load balancer cannot bind its ports.
         names.sync_names(allocation.deployment_id)
-    execution = run_reclaiming_disk(
-        allocation.node, partial(get_allocation_executor(allocation).start, request)
-    )
+    execution = run_reclaiming_disk(allocation.node, partial(_start_execution, allocation, request))
     # The files that the image has put into a new volume are not charged to the allocation.
     VOLUME_METER.start_charging(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
     return execution
+
+
+def _start_execution(allocation: Allocation, request: ExecutionRequest) -> Execution:
+    with use_cache_from_start(allocation):
+        return get_allocation_executor(allocation).start(request)
 
 
 def _run_handling_errors(
@@ -203,7 +209,8 @@ def _run_handling_errors(
     except Exception as caught:
         # Except for a full disk, retries would fail the same way, and the user would only see a missed deadline.
         logger.exception("starting %s", job.allocation.pk)
-        disk_full = find_disk_full_refusal(caught)
+        if disk_full := find_disk_full_refusal(caught):
+            maintain_caches(job.allocation.node)
         fallback = "the machine could not prepare the service; that is no fault of the deployment, and its log says why"
         error = ExecutorError(
             Cause.START_FAILED, disk_full.detail if disk_full else fallback, transient=bool(disk_full)

@@ -34,6 +34,7 @@ from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
 from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
+from workers.storage.cache.services import release_cache
 from workers.storage.files.guest_outputs import measure_guest_output
 from workers.storage.files.results import store_attempt_results
 from workers.storage.files.volume_bundles import revert_bundle_merges
@@ -144,6 +145,7 @@ def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
         measure_if_kept(allocation, executor)
     revert_bundle_merges(allocation, job.report_progress)
     VOLUME_METER.measure_final_usage(allocation)
+    release_cache(allocation)
     if allocation.owner.kind == Identity.Kind.PEER:
         measure_guest_output(allocation.node, allocation.deployment_id, allocation.owner_id)
     ending = examine_gpus_after(allocation, ending)

@@ -13,6 +13,7 @@ from workers.images import maintenance, vm_downloads
 from workers.runner import reconciliation
 from workers.runtime.pool import Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
+from workers.storage.cache.maintenance import maintain_caches
 
 PULLS = Lane("images", 4)
 
@@ -22,6 +23,8 @@ PULLS = Lane("images", 4)
 def look() -> None:
     """Record the images on the engine, get those that are asked for or missing, and delete unused ones."""
     node = local_node()
+    with reconciliation.log_and_suppress("clearing unused caches on", node.name):
+        maintain_caches(node)  # they give way before images do
     with reconciliation.log_and_suppress("looking at the images on", node.name):
         maintenance.maintain_images(node)
         if not is_on_worker_node():

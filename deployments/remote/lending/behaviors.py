@@ -5,8 +5,16 @@ from __future__ import annotations
 from datetime import timedelta
 
 from capabilities.rules.refusal import Refusal
-from deployments.remote.lending.leftovers import describe_leftovers, remove_leftovers, require_ended_site
+from deployments.remote.lending.caches import clear_guest_caches
+from deployments.remote.lending.leftovers import (
+    describe_leftovers,
+    remove_leftovers,
+    require_ended_site,
+    require_guest_site,
+)
 from deployments.remote.lending.messages import (
+    ClearCachesRequest,
+    ClearedCaches,
     Leftovers,
     LendingCleanRequest,
     LendingPauseRequest,
@@ -22,6 +30,7 @@ from node.selectors import node_named
 STATUS = "/dms/node/onboarding/lending/status"
 PAUSE = "/dms/node/onboarding/lending/pause"
 CLEAN = "/dms/node/onboarding/lending/clean"
+CLEAR_CACHES = "/dms/node/onboarding/lending/caches/clear"
 
 
 @behavior(STATUS, request=Empty, response=LendingResponse)
@@ -68,3 +77,18 @@ def clean_up_after_site(call: Call, request: LendingCleanRequest) -> Leftovers:
     if not request.dry_run:
         remove_leftovers(site, call.invoker)
     return leftovers
+
+
+@behavior(
+    CLEAR_CACHES,
+    request=ClearCachesRequest,
+    response=ClearedCaches,
+    changes=True,
+    audit="clear the caches of guests[ from {Site:site}][ on {Node}]",
+)
+def clear_caches(call: Call, request: ClearCachesRequest) -> ClearedCaches:
+    """Clear the caches that the people of other sites have here, except those that running jobs use."""
+    return clear_guest_caches(
+        site=require_guest_site(request.site) if request.site else None,
+        node=node_named(request.node) if request.node else None,
+    )

@@ -14,6 +14,7 @@ from deployments.spec.formats.bundle import CACHES_VOLUME, COPIES_VOLUME, DATASE
 from node.machine.services.guest_outputs import OUTPUT_BYTES
 from node.machine.services.kept_containers import list_counted_kept_containers
 from node.models import GuestOutput, Image, Volume
+from node.volume.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
 
 ON_OWN_MACHINES: Final = {"owner__kind": Identity.Kind.PEER, "node__site": "", "node__left_at": None}
 # The site stores these things in hidden volumes. Checkpoints and snapshots of results are among the uploads.
@@ -22,6 +23,7 @@ FIELD_BY_VOLUME_NAME: Final = {
     DATASETS_VOLUME: "datasets_bytes",
     COPIES_VOLUME: "datasets_bytes",
     CACHES_VOLUME: "images_bytes",
+    JOB_CACHE_VOLUME: "caches_bytes",
 }
 
 
@@ -29,6 +31,8 @@ def list_site_disks() -> list[SiteDisk]:
     """Return the disk use of each other site that has stored something here, the largest first."""
     sizes: defaultdict[int, Counter[str]] = defaultdict(Counter)
     volumes = Volume.objects.filter(**ON_OWN_MACHINES, missing_at=None)
+    volumes = volumes.exclude(delete_wanted=True, settled_bytes=0)  # a cache that is being cleared
+    volumes = volumes.exclude(name=JOB_CACHE_VOLUME, used_bytes__lte=EMPTY_CACHE_BYTES)
     for owner_id, name, size in volumes.values_list("owner", "name", "used_bytes"):
         sizes[owner_id][FIELD_BY_VOLUME_NAME.get(name, "volumes_bytes")] += size
     for field, rows, column in (

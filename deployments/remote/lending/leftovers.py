@@ -32,9 +32,20 @@ def is_ended_site(identity: Identity) -> bool:
     return identity.kind == Identity.Kind.PEER and not Peer.objects.filter(did=identity.did).exists()
 
 
+def require_guest_site(name_or_did: str) -> Identity:
+    """Return the identity of another site, also of an ended one. Raise Refusal unless exactly one has the name."""
+    sites = list(_filter_sites(name_or_did))
+    if not sites:
+        raise _build_unknown_site_refusal(name_or_did)
+    if len(sites) > 1:
+        hint = f"give one of their DIDs: {', '.join(site.did for site in sites)}"
+        raise Refusal("ambiguous_name", f"several sites are called {name_or_did}", status=409, hint=hint)
+    return sites[0]
+
+
 def require_ended_site(name_or_did: str) -> Identity:
     """Return the identity of a site whose agreement has ended. Raise Refusal for any other name."""
-    sites = Identity.objects.filter(Q(did=name_or_did) | Q(name=name_or_did), kind=Identity.Kind.PEER)
+    sites = _filter_sites(name_or_did)
     ended_sites = [site for site in sites if is_ended_site(site)]
     if len(ended_sites) == 1:
         return ended_sites[0]
@@ -50,8 +61,16 @@ def require_ended_site(name_or_did: str) -> Identity:
             status=409,
             hint=f"end the agreement first: {DMS} machines peers end {site.did}",
         )
+    raise _build_unknown_site_refusal(name_or_did)
+
+
+def _filter_sites(name_or_did: str) -> QuerySet[Identity]:
+    return Identity.objects.filter(Q(did=name_or_did) | Q(name=name_or_did), kind=Identity.Kind.PEER)
+
+
+def _build_unknown_site_refusal(name_or_did: str) -> Refusal:
     hint = f"{DMS} lending lists the sites that use disk here"
-    raise Refusal("not_found", f"no site is called {name_or_did}", status=404, hint=hint)
+    return Refusal("not_found", f"no site is called {name_or_did}", status=404, hint=hint)
 
 
 def describe_leftovers(site: Identity) -> Leftovers:

@@ -89,6 +89,7 @@ class SiteDisk(Message):
     datasets_bytes: int = Field(0, alias="DatasetsBytes")
     volumes_bytes: int = Field(0, alias="VolumesBytes")
     images_bytes: int = Field(0, alias="ImagesBytes", description="Those it pulled first, and build caches.")
+    caches_bytes: int = Field(0, alias="CachesBytes", description="The caches of its people's jobs.")
     kept_containers_bytes: int = Field(0, alias="KeptContainersBytes")
 
     def list_parts(self) -> list[tuple[str, int]]:
@@ -105,13 +106,27 @@ class LendingCleanRequest(Message):
 
 
 class Leftovers(Message):
-    """The names of an ended site's things. Its uploads, dataset copies and build caches have none."""
+    """The names of an ended site's things. Its uploads, dataset copies and caches have none."""
 
     site: str = Field(alias="Site")
     did: str = Field(alias="DID")
     deployments: list[str] = Field(alias="Deployments", description="With results, logs and kept containers.")
     volumes: list[str] = Field(alias="Volumes")
     images: list[str] = Field(alias="Images", description="Those that nobody else uses.")
+
+
+class ClearCachesRequest(Message):
+    """A request to clear the caches that the people of other sites have here."""
+
+    site: str = Field("", alias="Site", max_length=200, description="One site, by name or DID. Empty: all.")
+    node: str = Field("", alias="Node", max_length=160, description="One machine, by name or id. Empty: all.")
+
+
+class ClearedCaches(Message):
+    """The size of the caches that are being cleared, and of those that stay."""
+
+    cleared_bytes: int = Field(alias="ClearedBytes")
+    in_use_bytes: int = Field(alias="InUseBytes", description="These stay, because jobs use them.")
 
 
 class LendingResponse(Message):

@@ -11,6 +11,7 @@ from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils import timezone
+from django.utils.text import capfirst
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
@@ -21,7 +22,7 @@ from deployments.billing.cost.selectors import list_site_accounts
 from deployments.billing.usage import charts
 from deployments.models import LendingPause
 from deployments.remote.lending import rules
-from deployments.remote.lending.behaviors import CLEAN, PAUSE, STATUS
+from deployments.remote.lending.behaviors import CLEAN, CLEAR_CACHES, PAUSE, STATUS
 from deployments.remote.lending.disk import list_site_disks
 from deployments.remote.lending.leftovers import describe_leftovers, require_ended_site
 from deployments.remote.lending.messages import LentMachine
@@ -31,6 +32,7 @@ from deployments.remote.lending.selectors import (
     load_lending_status,
     sum_lent_core_hours,
 )
+from deployments.rules.guest_disk import describe_cleared_caches
 from node.actors import invocation
 from node.capability.rules.preferences import KEEP_AWAKE
 from node.firewall.selectors import list_firewall_statuses
@@ -47,7 +49,7 @@ DAYS = 30
 @require_http_methods(["GET", "HEAD", "POST"])
 @login_required
 def lending(request: HttpRequest) -> HttpResponse:
-    """Show what runs here for other sites. A POST pauses, resumes, or stops one of their deployments."""
+    """Show what runs here for other sites. A POST pauses, resumes, stops a deployment or clears caches."""
     require_page_capabilities(request, STATUS)
     if request.method == "POST":
         with flash_refusals(request):
@@ -94,6 +96,10 @@ def _handle_post(request: HttpRequest) -> None:
     if key := request.POST.get("stop"):
         invoke_as_user(request, SHUTDOWN, {"ID": key})
         messages.info(request, "It is being stopped, and its site is told.")
+    elif site := request.POST.get("clear_caches"):
+        response = invoke_as_user(request, CLEAR_CACHES, {"Site": site})
+        outcome = describe_cleared_caches(response["ClearedBytes"], response["InUseBytes"])
+        messages.info(request, f"{capfirst(outcome)}.")
     elif choice := request.POST.get("pause"):
         pauses = choice != "0"
         scope = {"Node": request.POST.get("node", ""), "ForSeconds": request.POST.get("for") or None}

@@ -30,6 +30,7 @@ from deployments.spec.formats.entries import (
     validate_entry_stream,
 )
 from deployments.spec.formats.repository import Repository
+from node.volume.rules import JOB_CACHE_VOLUME
 
 # A request names at most so many chunks. With their digests it stays far below 1 MiB.
 CHUNKS_PER_REQUEST_MAX: Final = 4_000
@@ -40,8 +41,6 @@ LINE_MAX: Final = 1 << 29
 FILES_VOLUME: Final = ".files"
 # The same for the caches of the owner's builds.
 CACHES_VOLUME: Final = ".build-caches"
-# The same for the cache of a person's jobs.
-JOB_CACHE_VOLUME: Final = ".job-cache"
 # The same for the originals of the owner's datasets, and for the copies that a node has fetched for a site.
 DATASETS_VOLUME, COPIES_VOLUME = ".datasets", ".dataset-copies"
 # The site fills these volumes itself, and no ensemble can name one.

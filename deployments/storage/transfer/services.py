@@ -118,6 +118,7 @@ def explain_copy_blocker(volume: Volume) -> str:
         (volume.disputed, "several people used it, and no administrator has said whose it is"),
         (volume.name == FILES_VOLUME, "it holds uploaded files, which travel by themselves"),
         (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each machine makes itself"),
+        (volume.is_job_cache, "it holds the cache of jobs, which each machine fills itself"),
         (volume.name in MANAGED_VOLUMES, "it holds datasets, which travel by themselves"),
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )

@@ -32,6 +32,7 @@ from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.selectors import find_onboarded_resources
+from node.volume.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
 
 FILES = "/dms/node/volume/files"
 
@@ -47,6 +48,7 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
     team = shared.filter(pk=OuterRef("last_allocation")).values_list(named)
     rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
     rows = rows.filter(delete_wanted=False).select_related("node", "owner")
+    rows = rows.exclude(name=JOB_CACHE_VOLUME, used_bytes__lte=EMPTY_CACHE_BYTES)
     if get_scoped_deployment_id(identity):
         return rows.none()
     if can_see_all_deployments(identity):
@@ -137,6 +139,8 @@ def map_mounting_allocations(volumes: Sequence[Volume]) -> dict[int, list[str]]:
     for row in volumes:
         if row.name == FILES_VOLUME:
             keys_by_volume[row.pk] = list_allocations_with_uploads(row.owner_id)
+        elif row.is_job_cache:
+            keys_by_volume[row.pk] = sorted(row.charges)
     waiting = list(iter_unplaced_allocations({row.owner_id for row in volumes if row.owner_id}))
     for row in volumes:
         keys_by_volume[row.pk] += [pending.key for pending in waiting if _will_mount(pending, row)]

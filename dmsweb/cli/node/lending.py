@@ -11,7 +11,7 @@ from typing import cast
 import click
 
 from capabilities.rules.product import DMS
-from deployments.rules.guest_disk import DISK_LABELS
+from deployments.rules.guest_disk import DISK_LABELS, describe_cleared_caches
 from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
@@ -25,9 +25,10 @@ from node.pages.rules.states import get_state_label
     "lending",
     help="Show what runs on this site's machines for other sites. With pause, take no new work from them until "
     "resume. With --now, their running work is evicted, too. The people of this site are not affected. "
-    "With clean, remove all that the ended site SITE has left here.",
+    "With clean, remove all that the ended site SITE has left here. "
+    "With clear-caches, clear the caches of other sites' jobs, or only those of SITE.",
 )
-@click.argument("action", type=click.Choice(["pause", "resume", "clean"]), required=False)
+@click.argument("action", type=click.Choice(["pause", "resume", "clean", "clear-caches"]), required=False)
 @click.argument("site", required=False)
 @click.option(
     "--now", "evict", is_flag=True, help="Take the machine back: guests get SIGTERM, and time to stop."
@@ -48,18 +49,23 @@ def lending(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Invoke /dms/node/onboarding/lending/status, or the behavior `pause` or `clean` beside it."""
+    """Invoke /dms/node/onboarding/lending/status, or another behavior beside it."""
     if action != "pause" and (evict or duration_s or until):
         raise click.UsageError("--now, --for and --until go with `lending pause`")
     if node and action in (None, "clean"):
-        raise click.UsageError("--node goes with `lending pause` or `lending resume`")
+        raise click.UsageError("--node goes with `lending pause`, `lending resume` or `lending clear-caches`")
     if action == "clean":
         if not site:
             raise click.UsageError(f"name the site: {DMS} lending clean SITE")
         _clean_up_after_site(session, site, dry_run=dry_run, ask=not yes)
         return
-    if site or dry_run:
-        raise click.UsageError("SITE and --dry-run go with `lending clean`")
+    if dry_run:
+        raise click.UsageError("--dry-run goes with `lending clean`")
+    if action == "clear-caches":
+        _clear_caches(session, site or "", node)
+        return
+    if site:
+        raise click.UsageError("SITE goes with `lending clean` or `lending clear-caches`")
     if duration_s and until:
         raise click.UsageError("give either --for or --until")
     if until:
@@ -86,6 +92,12 @@ def _clean_up_after_site(session: Session, site: str, *, dry_run: bool, ask: boo
     session.output.log(f"the files of {leftovers['Site']} are being removed")
 
 
+def _clear_caches(session: Session, site: str, node: str) -> None:
+    response = session.call("/dms/node/onboarding/lending/caches/clear", {"Site": site, "Node": node})
+    outcome = describe_cleared_caches(response["ClearedBytes"], response["InUseBytes"])
+    session.show(response, lambda out: out.print_line(outcome))
+
+
 def _print_leftovers(leftovers: answers.Leftovers, disks: list[answers.SiteDisk], out: Output) -> None:
     _print_disks(disks, out)
     out.print_line(f"deployments: {', '.join(leftovers['Deployments']) or 'none'}")
@@ -99,7 +111,7 @@ def _print_disks(disks: list[answers.SiteDisk], out: Output) -> None:
         parts = [
             f"{label} {format_byte_size(sizes[field])}"
             for field, label in DISK_LABELS.items()
-            if sizes[field]
+            if sizes.get(field)
         ]
         total = format_byte_size(disk["TotalBytes"])
         out.print_line(f"{disk['Site']} uses {total} of disk" + (f": {', '.join(parts)}" if parts else ""))

@@ -131,6 +131,7 @@ class LedgerView:
     `over_ram_bytes`: the memory that workloads use beyond their reservations. New reservations may take it.
     `kept_containers`: the disk space in stopped containers that are kept for a restart.
     `guest_results`: the disk space in the stored results and logs of other sites' work.
+    `cache_bytes`: the disk space in caches that no job uses. It counts as free, because the node clears them.
     `hardware`: all that the machine has, offered or not.
     """
 
@@ -145,6 +146,7 @@ class LedgerView:
     over_ram_bytes: int = 0
     kept_containers: Resources = NOTHING
     guest_results: Resources = NOTHING
+    cache_bytes: int = 0
     hardware: Resources = NOTHING
 
     @property

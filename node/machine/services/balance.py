@@ -38,6 +38,7 @@ from node.machine.services.hardware import usage_of
 from node.machine.services.kept_containers import list_counted_kept_containers, sum_kept_container_bytes
 from node.models import GuestOutput, Node, Onboarding, Reservation, Volume
 from node.selectors import read_row_resources
+from node.volume.caches import list_caches
 from node.volume.services import sum_charges_by_allocation
 
 
@@ -174,7 +175,7 @@ def build_node_ledger_view(
     more_volumes_bytes: int = 0,
 ) -> LedgerView:
     """Return the node's ledger totals. A successor counts only with what it needs beyond its lenders' capacity."""
-    image_bytes, in_volumes, in_containers, in_outputs = _load_stored_bytes(node)
+    image_bytes, in_volumes, in_containers, in_outputs, in_caches = _load_stored_bytes(node)
     used_image_bytes, unused_image_bytes = image_bytes
     spare = unused_image_bytes if evict_unused_images else 0
     allocated = account.sum_allocated()
@@ -190,29 +191,32 @@ def build_node_ledger_view(
     return replace(
         view,
         spare_bytes=spare,
+        cache_bytes=in_caches,
         over_ram_bytes=onboarding.over_ram_bytes,
         hardware=Resources.parse(node.hardware),
     )
 
 
-def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int, int, int]]:
-    """Return for each node the unreserved bytes in images, volumes, kept containers and guests' outputs."""
-    volumes, containers, outputs = (
+def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int, int, int, int]]:
+    """Return each node's unreserved bytes in images, volumes, kept containers, guests' outputs and unused caches."""
+    volumes, *others = (
         rows.filter(node__in=nodes).order_by().values_list("node").annotate(kind=Value(kind), sum=Sum(size))
         for kind, rows, size in (
             ("volumes", Volume.objects.all(), F("settled_bytes")),
             ("containers", list_counted_kept_containers(), F("size_bytes")),
             ("outputs", GuestOutput.objects.all(), OUTPUT_BYTES),
+            ("caches", list_caches().filter(charges={}), F("used_bytes")),
         )
     )
     # Every bid and many pages read this, so it is one query.
-    sizes = {(node_id, kind): size for node_id, kind, size in volumes.union(containers, outputs, all=True)}
+    sizes = {(node_id, kind): size for node_id, kind, size in volumes.union(*others, all=True)}
     return [
         (
             in_images,
             sizes.get((node.pk, "volumes")) or 0,
             sizes.get((node.pk, "containers")) or 0,
             sizes.get((node.pk, "outputs")) or 0,
+            sizes.get((node.pk, "caches")) or 0,
         )
         for node, in_images in zip(nodes, sum_image_bytes(nodes), strict=True)
     ]
@@ -224,7 +228,7 @@ _load_stored_bytes = read_in_groups(_sum_stored_bytes)
 def estimate_external_usage(view: LedgerView, usage: MachineUsage) -> Resources:
     """Return what other programs use at least: the usage of the machine, less everything that is allocated."""
     used = usage.used()
-    stored = view.stored_bytes + view.spare_bytes
+    stored = view.stored_bytes + view.spare_bytes + view.cache_bytes
     return Resources(
         max(0, used.cpu_centicores - view.allocated.cpu_centicores),
         max(0, used.ram_bytes - view.allocated.ram_bytes - view.over_ram_bytes),
@@ -243,7 +247,7 @@ def _compute_headroom(
     if usage is None:
         return Headroom(gpu_states=states)
     committed_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
-    disk_free = usage.disk_free_bytes + view.spare_bytes
+    disk_free = usage.disk_free_bytes + view.spare_bytes + view.cache_bytes
     return Headroom(
         ram_bytes=max(0, usage.ram_free_bytes + view.over_ram_bytes - view.committed.ram_bytes),
         disk_bytes=max(0, disk_free - view.committed.disk_bytes - NUMBERS.home_min_free_bytes),

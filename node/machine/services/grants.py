@@ -75,8 +75,8 @@ def write_reservations(
     if account.list_never_concurrent(claimant):
         transfer_ports_to_heirs([node.pk])
     required_disk_bytes = sum(item.resources.disk_bytes for item in pending.items)
-    if required_disk_bytes > view.free.disk_bytes - view.spare_bytes:
-        enqueue_on_commit(IMAGES, queue=format_node_queue(node.pk))  # it deletes unused images
+    if required_disk_bytes > view.free.disk_bytes - view.spare_bytes - view.cache_bytes:
+        enqueue_on_commit(IMAGES, queue=format_node_queue(node.pk))  # it deletes unused caches and images
     return {key: LedgerGrant(amount, ports[key], lenders) for key, (amount, lenders) in shares.items()}
 
 

@@ -132,7 +132,7 @@ def _save_offer(
         offer,
         facts,
         limits=build_onboarding_limits(),
-        disk_free_bytes=usage.disk_free_bytes + held.disk_bytes + view.stored_bytes,
+        disk_free_bytes=usage.disk_free_bytes + held.disk_bytes + view.stored_bytes + view.cache_bytes,
         headroom=_compute_headroom(usage, held),
         reserved=add_resources(view.committed, held),
         before=view.onboarded,

@@ -12,7 +12,7 @@ import random
 from itertools import count
 from typing import Any
 
-from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from tests.e2e.walk.model import DATA, FOLDER, PROJECT, PROVIDER, ROLES, Person, Project, Version, Volume
 from tests.e2e.walk.sites import ADMIN, COMMAND_MAX_S, Answer, Sites
 from tests.support.services import wait_for
@@ -140,7 +140,7 @@ class Walker:
     def listed(self) -> dict[tuple[str, str, str], int]:
         """Return the id of each volume that the site has, by its owner, name and node."""
         volumes = self.sites.ask(ADMIN, "/dms/node/volume/list")["Volumes"]
-        named = (one for one in volumes if one["Name"] not in (FILES_VOLUME, DATASETS_VOLUME))
+        named = (one for one in volumes if one["Name"] not in MANAGED_VOLUMES)
         return {(one["OwnerName"], one["Name"], one["Node"]): one["ID"] for one in named}
 
     def check(self) -> None:

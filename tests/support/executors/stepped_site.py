@@ -16,6 +16,7 @@ from node.models import Node
 from tests.integration.docker_rig import wait_for
 from tests.support import runner as run
 from tests.support.deployments import factories
+from tests.support.job_caches import remove_job_caches
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.images.base import REFERENCE
@@ -75,7 +76,8 @@ def make_container(*command: str, kind: str = "service", **more: Any) -> dict[st
 def site(docker_client: DockerClient) -> Iterator[SteppedSite]:
     made = SteppedSite(factories.make_node())
     did = made.node.identity.did
-    yield made
+    with remove_job_caches():
+        yield made
     for execution in made.docker.list_executions(did):
         made.docker.remove(execution.execution_id)
     for deployment_id in made.docker.list_deployments(did):

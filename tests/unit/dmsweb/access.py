@@ -129,7 +129,7 @@ A: /dms/deployment/contract /dms/deployment/statement
 V: /dms/node/usage/list /dms/node/queue/list
 V: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list /public/hello /public/goodbye /public/status
 OP: /dms/node/bids/list /dms/node/bids/requests
-OP: /dms/node/onboarding/lending/clean
+OP: /dms/node/onboarding/lending/clean /dms/node/onboarding/lending/caches/clear
 OP: /dms/node/onboarding/lending/status /dms/node/onboarding/lending/pause /dms/node/onboarding/goodbye
 OP: /dms/node/benchmark /dms/node/capability/set /dms/node/drain /dms/node/logger/config
 OP: /dms/node/logger/status /dms/node/metrics/get /dms/node/onboarding/offboard /dms/node/onboarding/onboard

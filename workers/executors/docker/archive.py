@@ -13,7 +13,9 @@ from workers.executors.base import AbsentPathError, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
+from workers.executors.docker.starting.job_cache import find_cache_folder
 from workers.executors.docker.starting.subpaths import hold_subpath_mounts
+from workers.storage.cache.folders import create_cache_folder
 
 CHUNK_BYTES = 2 << 20
 
@@ -22,6 +24,8 @@ def open_container_archive(engine: Engine, document: Container, path: str) -> tu
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     folder = str((document.get("Config") or {}).get("WorkingDir") or "/")
     absolute_path = posixpath.normpath(posixpath.join("/", folder, path))
+    if cache := find_cache_folder(document):
+        create_cache_folder(cache)  # the engine mounts it also into a kept container, which has outlived it
     chunks = _stream_archive(engine, document, absolute_path, absolute_path)
     if link_target := next(chunks).decode():  # the link alone would arrive without its content
         chunks.close()

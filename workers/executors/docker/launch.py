@@ -178,6 +178,8 @@ class ContainerLaunch:
                     ContainerFileCopier(self._engine, self._request, inherited.source, container).run()
                 elif not resumed:
                     initial_files.put_initial_files(self._engine, self._request, container)
+                if not resumed and (cache := job_cache.find_cache_folder(self._create_document)):
+                    job_cache.create_pip_folder(self._engine, container, cache)
                 if self._request.cancelled():
                     raise ExecutorError(Cause.STOPPED, "cancelled before the start")
                 self._record(container)
@@ -391,10 +393,8 @@ class ContainerLaunch:
         """Return the document of a job's container, with its person's cache if the engine can mount that."""
         if not (self._cache and self._engine.is_local):
             return document
-        image = self._fetch_image_config()
-        folder = job_cache.prepare_cache_folder(self._cache, self._request, image)
-        document = job_cache.add_cache(document, self._request, image, folder)
-        if self._engine.traits.selinux:
+        document = job_cache.add_cache(self._engine, document, self._request, self._cache)
+        if self._engine.traits.selinux and (folder := job_cache.find_cache_folder(document)):
             document["HostConfig"] = relabel_binds(document["HostConfig"], [str(folder)])
         return document
 

@@ -8,13 +8,14 @@ those too, and Hugging Face's token.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Final
 
 CACHE_PATH: Final = PurePosixPath("/.dms/cache")
+# An image that has one of these in its user's home brings its own models.
+MODEL_FOLDERS: Final = (".cache/huggingface/hub", ".cache/torch/hub")
 XDG: Final = "XDG_CACHE_HOME"
 
 
@@ -23,7 +24,7 @@ class ProgramCache:
     """The part of the cache that one program uses.
 
     `usual_folder` is where the program keeps these files otherwise, below the user's home. With any of the
-    `alternatives`, a job has chosen a folder itself, or expects to find files in the usual one.
+    `alternatives`, a job has chosen a folder itself.
     """
 
     variable: str
@@ -42,7 +43,6 @@ PROGRAM_CACHES: Final = (
         (XDG, "HF_HOME", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE"),
     ),
     ProgramCache("TORCH_HOME", "torch", ".cache/torch", (XDG,)),
-    ProgramCache("PYTORCH_KERNEL_CACHE_PATH", "torch-kernels", ".cache/torch/kernels", (XDG,)),
     ProgramCache("TORCHINDUCTOR_CACHE_DIR", "inductor"),
     # Inductor keeps Triton's files in its own folder, unless this variable is set.
     ProgramCache("TRITON_CACHE_DIR", "triton", ".triton/cache", ("TRITON_HOME", "TORCHINDUCTOR_CACHE_DIR")),
@@ -50,30 +50,23 @@ PROGRAM_CACHES: Final = (
 )
 
 
-def name_user_folder(user: str, image_id: str = "") -> str:
-    """Return the name of the folder for a container's user, which is given as `USER[:GROUP]`.
-
-    Programs close their files to other users, so users cannot share a folder. A name may mean another user in each
-    image.
-    """
+def parse_user_id(user: str) -> int | None:
+    """Return the uid in `USER[:GROUP]`, or None for a name that only the image can resolve."""
     name = user.partition(":")[0]
     if name in ("", "root"):
-        return "0"
-    if name.isdecimal():
-        return str(int(name))
-    return f"named-{hashlib.sha256(f'{image_id} {name}'.encode()).hexdigest()[:16]}"
+        return 0
+    return int(name) if name.isdecimal() else None
 
 
 def list_cache_variables(
-    environment: Iterable[str], command: Sequence[str], own_places: Collection[str]
+    environment: Iterable[str], command: Sequence[str], own_places: Collection[str], home: str
 ) -> list[str]:
     """Return the variables to add to a job, which leave the folders alone that it has chosen itself.
 
     `environment` has the variables of the image and the job. A shell's `command` may set more. `own_places` are the
-    paths at which the job has volumes or files.
+    paths at which the job has volumes or files, and `home` is the home folder of its user.
     """
-    variables = dict(entry.partition("=")[::2] for entry in environment)
-    home = variables.get("HOME", "")
+    variables = {entry.partition("=")[0] for entry in environment}
 
     def is_set(name: str) -> bool:
         return name in variables or any(f"{name}=" in word for word in command)
@@ -87,7 +80,6 @@ def list_cache_variables(
 
 
 def _overlaps_usual_folder(place: PurePosixPath, cache: ProgramCache, home: str) -> bool:
-    """Say whether a path is in or above a program's usual folder, in the home of any user."""
-    homes = [home, "/root", *(["/".join(("", *place.parts[1:3]))] if place.is_relative_to("/home") else [])]
-    folders = [PurePosixPath(path, cache.usual_folder) for path in homes if path and cache.usual_folder]
-    return any(place.is_relative_to(folder) or folder.is_relative_to(place) for folder in folders)
+    """Say whether a path is in or above a program's usual folder."""
+    folder = PurePosixPath(home, cache.usual_folder)
+    return bool(cache.usual_folder) and (place.is_relative_to(folder) or folder.is_relative_to(place))

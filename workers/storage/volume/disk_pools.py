@@ -8,6 +8,7 @@ from __future__ import annotations
 import shutil
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from django.conf import settings
@@ -40,16 +41,19 @@ class RealDisk(NamedTuple):
 def measure_real_disk() -> RealDisk:
     """Return the disk with the least space for jobs: that of the site's home, or that of the container engine."""
     home = settings.DMS_HOME.root
-    disks = []
-    for folder in filter(None, (home, find_engine_root(home))):
-        usage = shutil.disk_usage(folder)
-        share_bytes = usage.total * NUMBERS.disk_reserve_max_percent // 100
-        disks.append(RealDisk(usage.free, min(NUMBERS.disk_reserve_bytes, share_bytes)))
+    disks = map(measure_disk_at, filter(None, (home, find_engine_root(home))))
     return min(disks, key=lambda disk: disk.free_bytes - disk.reserve_bytes)
 
 
+def measure_disk_at(folder: Path) -> RealDisk:
+    """Return the disk that has a folder."""
+    usage = shutil.disk_usage(folder)
+    share_bytes = usage.total * NUMBERS.disk_reserve_max_percent // 100
+    return RealDisk(usage.free, min(NUMBERS.disk_reserve_bytes, share_bytes))
+
+
 def measure_disk_pools(node: Node, uses: Mapping[Allocation, DiskUse], disk: RealDisk) -> list[DiskPool]:
-    """Return the pools of the node's jobs. `uses` has all running allocations of the node."""
+    """Return the pools of the node's jobs, the real disk first. `uses` has all running allocations of the node."""
     archives_by_owner, archives_by_contract = _sum_archive_bytes(node)
     view = ledger(node)
     # The pool subtracts all archives as they are on the disk now, so those in the ledger must not count again.
@@ -70,7 +74,7 @@ def measure_disk_pools(node: Node, uses: Mapping[Allocation, DiskUse], disk: Rea
     jobs = [allocation for allocation, use in uses.items() if use.uses_free_disk]
     for owner in {job.owner for job in jobs}:
         owned = [use for allocation, use in uses.items() if allocation.owner_id == owner.pk]
-        for name, unreserved_bytes in _iter_owner_limits(node, owner, view.onboarded):
+        for name, unreserved_bytes in iter_owner_limits(node, owner, view.onboarded):
             pools.append(_build_pool(name, unreserved_bytes, archives_by_owner[owner.pk], owned))
     for contract in {job.contract for job in jobs if job.contract}:
         if limit := contract.paper.terms.resource_configuration.disk:
@@ -88,11 +92,16 @@ def _build_pool(name: str, unreserved_bytes: int, archive_bytes: int, uses: list
     return DiskPool.from_unreserved(name, unreserved_bytes - archive_bytes, uses)
 
 
-def _iter_owner_limits(node: Node, owner: Identity, offer: Resources) -> Iterator[tuple[str, int]]:
-    """Yield the name of each limit of one owner, with the bytes that are neither reserved nor in volumes."""
+def iter_owner_limits(
+    node: Node, owner: Identity, offer: Resources, *, elsewhere_bytes: int = 0
+) -> Iterator[tuple[str, int]]:
+    """Yield the name of each limit of one owner, with the bytes that are neither reserved nor in volumes.
+
+    `elsewhere_bytes`: what else on other nodes is to count against the quota.
+    """
     used_bytes, quota_bytes = load_disk_quota(owner)
     if quota_bytes is not None:
-        used_bytes += _sum_excess_elsewhere(node, Q(owner=owner))
+        used_bytes += elsewhere_bytes + _sum_excess_elsewhere(node, Q(owner=owner))
         yield f"its owner's quota of {format_byte_size(quota_bytes)}", quota_bytes - used_bytes
     if percent := node.preferences.get("owner_share"):
         reserved = Reservation.objects.filter(node=node, owner=owner).aggregate(size=Sum("disk_bytes"))

@@ -90,7 +90,7 @@ def find_largest_disk_use(allocation: Allocation, executor: Runtime, own_bytes: 
     volumes = {
         row.name: row.charges[allocation.pk]
         for row in Volume.objects.filter(node=allocation.node).exclude(charges={})
-        if allocation.pk in row.charges
+        if allocation.pk in row.charges and not row.is_job_cache
     }
     name = max(volumes, key=lambda volume_name: volumes[volume_name], default="")
     if name and volumes[name] >= own_bytes:

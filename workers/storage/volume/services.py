@@ -21,6 +21,8 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
+from capabilities.rules.full_disk import measure_free_bytes
 from deployments.models import Allocation
 from deployments.remote.lending.leftovers import is_ended_site
 from deployments.rules import states
@@ -28,6 +30,7 @@ from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.unnamed import VolumeBusyError
 from node.models import Node, Volume
 from node.volume.person_keys import split_person_key
+from node.volume.rules import JOB_CACHE_VOLUME
 from node.volume.services import (
     DELETED_PREFIX,
     delete_volume_row,
@@ -61,6 +64,7 @@ MEASURE = "workers.tasks.volumes.measure"
 REMOVE = "workers.tasks.volumes.remove"
 # The pause after a measurement is this many times as long as the measurement.
 PAUSE_FACTOR = 20.0
+LARGE_CACHE_WALK_S = 0.05
 
 
 class VolumeMeter:
@@ -70,6 +74,7 @@ class VolumeMeter:
         self._due: dict[int, float] = {}
         self._slow: set[int] = set()
         self._written: dict[str, int] = {}
+        self._free_bytes_at_walk: dict[int, int] = {}  # for large caches
         self._initialized = False
 
     def sweep(self, node: Node) -> None:
@@ -80,7 +85,7 @@ class VolumeMeter:
         folders = scan_volume_folders(root)
         if not folders and not Volume.objects.filter(node=node).exists():
             return
-        rename_pending_volume_folders(node, functools.partial(set_volume_folder_aside, root))
+        set_deleted_volumes_aside(node)
         scanned_at = timezone.now()
         sync_volume_rows(node, scan_volume_folders(root), scanned_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
@@ -89,15 +94,28 @@ class VolumeMeter:
         now = timezone.now()
         idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
         for row in list_volumes_to_measure(node, busy_before=now - busy, idle_before=now - idle):
-            if self._due.get(row.pk, 0.0) > time.monotonic():
+            if not self._is_due(row):
                 continue
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 send_once(MEASURE, row.pk, queue=format_node_queue(node.pk))
 
+    def _is_due(self, row: Volume) -> bool:
+        """Say whether the pause after a volume's last measurement is over.
+
+        Jobs only read a large cache for days, but may fill it at any time. So its pause is long, and ends when the free
+        space of the disk changes.
+        """
+        if self._due.get(row.pk, 0.0) <= time.monotonic():
+            return True
+        if (free_bytes_at_walk := self._free_bytes_at_walk.get(row.pk)) is None:
+            return False
+        has_drifted = abs(_measure_free_home_bytes() - free_bytes_at_walk) >= NUMBERS.job_cache_drift_bytes
+        return has_drifted or row.measured_at is None
+
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""
         folder, now = get_volume_folder(settings.DMS_HOME.root, row.folder, row.name), timezone.now()
-        started_at = time.monotonic()
+        started_at, free_bytes = time.monotonic(), _measure_free_home_bytes()
         try:
             used = measure_folder_bytes(folder, within_s=within_s, strict=True)
         except (TimeoutError, PermissionError):
@@ -109,16 +127,15 @@ class VolumeMeter:
         if took < NUMBERS.volume_walk_s:
             self._slow.discard(row.pk)
         self._due[row.pk] = time.monotonic() + took * PAUSE_FACTOR
+        if row.is_job_cache and took > LARGE_CACHE_WALK_S:
+            self._due[row.pk] = time.monotonic() + NUMBERS.volume_idle_s
+            self._free_bytes_at_walk[row.pk] = free_bytes
         record_volume_size(row.pk, used, now, written=self._read_write_deltas(row))
         return True
 
     def set_deleted_aside(self, allocation: Allocation) -> None:
         """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
-        rename_pending_volume_folders(
-            allocation.node,
-            functools.partial(set_volume_folder_aside, settings.DMS_HOME.root),
-            allocation.owner,
-        )
+        set_deleted_volumes_aside(allocation.node, allocation.owner)
 
     def start_charging(self, allocation: Allocation, mounts: Iterable[Mount]) -> None:
         """Store which volumes an allocation mounts, and charge their growth to it from now on."""
@@ -157,7 +174,7 @@ class VolumeMeter:
         managed = Volume.objects.filter(
             node=allocation.node_id, owner=allocation.owner_id, name__in=MANAGED_VOLUMES
         )
-        managed.update(measured_at=None)
+        managed.exclude(name=JOB_CACHE_VOLUME).update(measured_at=None)
 
     def _reset_measurements(self, node: Node) -> None:
         """Charge no allocation for changes that happened while no worker ran."""
@@ -166,7 +183,7 @@ class VolumeMeter:
 
     def _read_write_deltas(self, row: Volume) -> dict[str, int | None]:
         """Return how much each allocation has written to disks since the last call, if several write to the volume."""
-        if len(row.charges) < 2:
+        if len(row.charges) < 2 or row.is_job_cache:
             return {}
         running = Allocation.objects.filter(pk__in=list(row.charges), status=Allocation.Status.RUNNING)
         deltas: dict[str, int | None] = {}
@@ -184,6 +201,13 @@ class VolumeMeter:
 
 
 VOLUME_METER = VolumeMeter()
+
+
+def set_deleted_volumes_aside(node: Node, owner: Identity | None = None) -> None:
+    """Rename the folders of deleted volumes, so that new ones can have their names."""
+    rename_pending_volume_folders(
+        node, functools.partial(set_volume_folder_aside, settings.DMS_HOME.root), owner
+    )
 
 
 def may_use_volumes(allocation: Allocation) -> bool:
@@ -242,6 +266,10 @@ def purge_deleted_volume(row: Volume) -> None:
     delete_volume_row(row)
 
 
+def _measure_free_home_bytes() -> int:
+    return measure_free_bytes(settings.DMS_HOME.root) or 0
+
+
 def _remove_as_root(folder: Path) -> str:
     """Delete a folder that contains files closed to the site's user. Return the error if something is left."""
     # Imported here, because only this needs the engine's library.
@@ -271,9 +299,9 @@ def _filter_managed_mounts(allocation: Allocation, mounts: Iterable[Mount]) -> l
 
 
 def list_charged_volumes(allocation: Allocation) -> list[Volume]:
-    """Return the volumes whose growth is charged to the allocation."""
+    """Return the volumes whose growth counts against the allocation's disk limit."""
     busy = Volume.objects.select_related("node__identity").filter(node=allocation.node).exclude(charges={})
-    return [row for row in busy if allocation.pk in row.charges]
+    return [row for row in busy if allocation.pk in row.charges and not row.is_job_cache]
 
 
 def _settle_ended(node: Node) -> None:

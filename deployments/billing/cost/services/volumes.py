@@ -20,6 +20,7 @@ from node.capability.rules.money import Money
 from node.machine.rules.quantities import GIB
 from node.models import Volume
 from node.volume.person_keys import split_person_key
+from node.volume.rules import JOB_CACHE_VOLUME
 
 
 def meter_volumes(now: datetime) -> None:
@@ -55,7 +56,8 @@ def _get_volume_key(charge: Charge) -> tuple[str, bool, str, str]:
 def _iter_volume_charges() -> Iterator[Charge]:
     """Yield a charge without a time for each volume that is stored for or on another site at a price."""
     rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
-    rows = rows.exclude(name=COPIES_VOLUME)  # the provider deletes these when it needs their room
+    # The provider deletes these when it needs their space.
+    rows = rows.exclude(name__in=(COPIES_VOLUME, JOB_CACHE_VOLUME))
     rate_on = functools.cache(_find_volume_rate)
     for row in rows.filter(missing_at=None, incoming_at=None).select_related("node", "owner"):
         as_provider = not row.node.site

@@ -67,7 +67,7 @@ ReportT = TypeVar("ReportT", bound=InstanceReport)
 EXPOSED_MAX: Final = 30  # ports; some images name a whole range
 # After a request to stop, an end with one of these causes is not a failure.
 CLEAN_STOP_CAUSES: Final = frozenset(
-    {Cause.STOPPED, Cause.COMPLETED, Cause.EXIT_CODE, Cause.GONE, Cause.ENGINE_RESTARTED, Cause.CUT_OFF}
+    {Cause.STOPPED, Cause.COMPLETED, Cause.EXIT_CODE, Cause.GONE, *MACHINE_CAUSES}
 )
 # With these causes an instance may have stood still for long before its node noticed.
 LATE_NOTICED_CAUSES: Final = frozenset({Cause.GONE, Cause.ENGINE_RESTARTED})

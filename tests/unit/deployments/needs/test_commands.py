@@ -20,6 +20,7 @@ UNCHECKED = {
     """,
     "Work only waits meanwhile, and loses nothing.": "node/onboarding/lending/pause node/onboarding/goodbye",
     "It removes only what an ended site has left.": "node/onboarding/lending/clean",
+    "Jobs fill their caches again.": "node/onboarding/lending/caches/clear",
     "It is refused while anything uses its object.": "node/image/delete role/remove",
     "It changes or replaces the work that its caller names.": """
         node/deployment/move node/deployment/new node/deployment/schedule/change node/deployment/schedule/pause

@@ -48,14 +48,14 @@ def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> No
 
 def open_container_view(engine: Engine, container: str) -> ContainerView:
     """Return the user and the files of a container. A user's name is looked up inside, as the engine does."""
-    read = partial(_read_container_file, engine, container)
+    read = partial(read_container_file, engine, container)
     config = engine.client().inspect_container(container)["Config"]
     user, directory = str(config.get("User") or "0"), str(config.get("WorkingDir") or "/")
     passwd = b"".join(read("/etc/passwd") or ())
     return ContainerView(provision.resolve_user_ids(user, passwd.decode(errors="replace")), read, directory)
 
 
-def _read_container_file(engine: Engine, container: str, path: str) -> Iterator[bytes] | None:
+def read_container_file(engine: Engine, container: str, path: str) -> Iterator[bytes] | None:
     """Return the content of a file in the container; None if there is none."""
     try:
         packed, facts = engine.client().get_archive(container, path)

@@ -2,32 +2,115 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import os
+import posixpath
+import tarfile
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import Final
 
-from workers.executors.docker.rules.container import resolve_command_line
-from workers.executors.docker.rules.documents import Config, NewContainer, NewMount
+from docker.errors import APIError
+
+from deployments.spec.formats.archives import END
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import resolve_command_line, resolve_user_ids
+from workers.executors.docker.rules.documents import Container, NewContainer, NewMount, PathFacts
+from workers.executors.docker.starting.initial_files import read_container_file
+from workers.executors.docker.starting.preflight import NAMES_MAX_BYTES, stat_container_path
+from workers.executors.docker.starting.volumes import create_temporary_container
 from workers.executors.order import ExecutionRequest
+from workers.images.platforms import choose_image_platform, inspect_image_for_platform
 from workers.storage.cache.folders import create_cache_folder
-from workers.storage.cache.rules import CACHE_PATH, list_cache_variables, name_user_folder
+from workers.storage.cache.rules import CACHE_PATH, MODEL_FOLDERS, list_cache_variables
+
+ACCOUNTS_FILE: Final = "/etc/passwd"
+REMEMBERED_USERS_MAX: Final = 256
 
 
-def prepare_cache_folder(cache: Path, request: ExecutionRequest, image: Config) -> Path:
-    """Create and return the folder for the container's user, whom the image chooses unless the workload does."""
-    user = request.workload.user or image.get("User") or ""
-    folder = cache.with_name(name_user_folder(user, request.image_id or request.workload.image))
+@dataclass(frozen=True, slots=True)
+class ImageUser:
+    """A user in an image. `model_folders` are the folders of their home in which the image has brought models."""
+
+    uid: int
+    home: str
+    model_folders: tuple[str, ...]
+
+
+# By the image's id and platform, the user and the variable HOME. Reading an image takes a container.
+_known_users: dict[tuple[str, str | None, str, str], ImageUser] = {}
+
+
+def add_cache(engine: Engine, document: NewContainer, request: ExecutionRequest, cache: Path) -> NewContainer:
+    """Return the document of a container that has the folder of its user as its cache, and create that folder."""
+    platform = choose_image_platform(engine, request.workload)
+    image = inspect_image_for_platform(engine, document["Image"], platform)
+    config = image.get("Config") or {}
+    environment = [*(config.get("Env") or ()), *document["Env"]]
+    home = dict(entry.partition("=")[::2] for entry in environment).get("HOME", "")
+    name = request.workload.user or config.get("User") or "0"
+    key = (image["Id"], platform, name, home)
+    if (user := _known_users.get(key)) is None:
+        probe: NewContainer = {
+            "Image": document["Image"],
+            "Cmd": ["-"],
+            "HostConfig": {"NetworkMode": "none"},
+            "Labels": document["Labels"],
+        }
+        with create_temporary_container(engine, probe, platform) as container:
+            user = _read_user(engine, container, name, home)
+        if len(_known_users) >= REMEMBERED_USERS_MAX:
+            _known_users.clear()
+        _known_users[key] = user
+    folder = cache.with_name(str(user.uid))
     create_cache_folder(folder)
-    return folder
-
-
-def add_cache(document: NewContainer, request: ExecutionRequest, image: Config, folder: Path) -> NewContainer:
-    """Return the document of a container that has this folder as its cache."""
     mount: NewMount = {"Type": "bind", "Source": str(folder), "Target": str(CACHE_PATH), "ReadOnly": False}
-    variables = list_cache_variables(
-        [*(image.get("Env") or ()), *document["Env"]],
-        resolve_command_line(request.workload, image),
-        [*(mount.destination for mount in request.mounts), *(place for place, _ in request.copies)],
-    )
+    own_places = [
+        *(volume.destination for volume in request.mounts),
+        *(place for place, _ in request.copies if not PurePosixPath(user.home).is_relative_to(place)),
+        *user.model_folders,
+    ]
+    command = resolve_command_line(request.workload, config)
     return document | {
-        "Env": [*document["Env"], *variables],
+        "Env": [*document["Env"], *list_cache_variables(environment, command, own_places, user.home)],
         "HostConfig": document["HostConfig"] | {"Mounts": [*document["HostConfig"]["Mounts"], mount]},
     }
+
+
+def _read_user(engine: Engine, container: str, name: str, home: str) -> ImageUser:
+    passwd = ""
+    if (facts := _find_path(engine, container, ACCOUNTS_FILE)) and facts["size"] <= NAMES_MAX_BYTES:
+        passwd = b"".join(read_container_file(engine, container, ACCOUNTS_FILE) or ()).decode(
+            errors="replace"
+        )
+    uid, _ = resolve_user_ids(name, passwd)
+    accounts = (line.split(":") for line in passwd.splitlines())
+    home = home or next((fields[5] for fields in accounts if len(fields) > 5 and fields[2] == str(uid)), "/")
+    folders = (posixpath.join("/", home, folder) for folder in MODEL_FOLDERS)
+    return ImageUser(uid, home, tuple(folder for folder in folders if _find_path(engine, container, folder)))
+
+
+def _find_path(engine: Engine, container: str, path: str) -> PathFacts | None:
+    try:
+        return stat_container_path(engine, container, path)
+    except APIError:  # as when a home is /dev/null
+        return None
+
+
+def find_cache_folder(container: Container | NewContainer) -> Path | None:
+    """Return the node's folder that a container has as its cache, or None."""
+    host = container.get("HostConfig") or {}
+    sources = [mount["Source"] for mount in host.get("Mounts") or () if mount["Target"] == str(CACHE_PATH)]
+    binds = (bind.split(":") for bind in host.get("Binds") or ())
+    sources += [bind[0] for bind in binds if bind[1:2] == [str(CACHE_PATH)]]
+    return Path(sources[0]) if sources else None
+
+
+def create_pip_folder(engine: Engine, container: str, folder: Path) -> None:
+    """Give root a folder for pip, which ignores a cache of another owner. Only the engine can do that for a site."""
+    if folder.name != "0" or folder.stat().st_uid == 0 or os.path.lexists(folder / "pip"):
+        return
+    entry = tarfile.TarInfo("pip")
+    entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+    with engine.translate_errors("preparing the cache"), suppress(APIError):  # pip also works without it
+        engine.client().put_archive(container, str(CACHE_PATH), entry.tobuf() + END)

@@ -182,16 +182,20 @@ class PreflightContainer:
         return resolved
 
     def _stat_path(self, path: str) -> PathFacts | None:
-        """Return `mode`, `size` and `linkTarget` of a file in the container; None if there is none."""
-        try:
-            with self._engine.open_stream(
-                "HEAD",
-                f"/containers/{self._container}/archive",
-                params={"path": path},
-                read_timeout_s=NUMBERS.docker_timeout_s,
-            ) as response:
-                return normalize_path_stat(
-                    path, decode_json_header(response.headers["X-Docker-Container-Path-Stat"])
-                )
-        except NotFound:
-            return None
+        return stat_container_path(self._engine, self._container, path)
+
+
+def stat_container_path(engine: Engine, container: str, path: str) -> PathFacts | None:
+    """Return `mode`, `size` and `linkTarget` of a file in a container; None if there is none."""
+    try:
+        with engine.open_stream(
+            "HEAD",
+            f"/containers/{container}/archive",
+            params={"path": path},
+            read_timeout_s=NUMBERS.docker_timeout_s,
+        ) as response:
+            return normalize_path_stat(
+                path, decode_json_header(response.headers["X-Docker-Container-Path-Stat"])
+            )
+    except NotFound:
+        return None
