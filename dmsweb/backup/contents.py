@@ -96,6 +96,7 @@ RULES: Final = (
     ExclusionRule(
         "restic's cache, and the files that a backup or a restore test is working on", ("work/backups",)
     ),
+    ExclusionRule("the list of results that this computer has downloaded", ("downloads.sqlite3*",)),
     ExclusionRule("logs of the site's processes", ("log",)),
     ExclusionRule("the state of the running site, with the ports that it remembers", ("run",)),
     ExclusionRule(

@@ -17,6 +17,7 @@ class ApiSession(SiteSession):
 
     def __init__(self, home: Home, url: str, token: str, output: Reporter, outage_timeout_s: float) -> None:
         self.output = output
+        self.home = home
         self.outage_timeout_s = outage_timeout_s
         url, token = apply_saved_login(home, url, token)
         self._transport = Transport.connect(home, url, token)

@@ -21,9 +21,11 @@ from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
+from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
 from dmsweb.client.job_array import JobArray
+from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.machines import Machine, fetch_machines
 from dmsweb.client.single_task import (
     DISK,
@@ -43,8 +45,10 @@ class RunOptions(TypedDict, total=False):
 
     name: str
     upload: StrPath | None
+    include: StrPath | Iterable[StrPath]
     results: StrPath | Iterable[StrPath]
     env: Mapping[str, object] | None
+    secrets: str | Iterable[str]
     cpu: float | None
     ram: str | None
     disk: str | None
@@ -151,8 +155,10 @@ class Client:
         *,
         name: str = "",
         upload: StrPath | None = None,
+        include: StrPath | Iterable[StrPath] = (),
         results: StrPath | Iterable[StrPath] = (),
         env: Mapping[str, object] | None = None,
+        secrets: str | Iterable[str] = (),
         cpu: float | None = None,
         ram: str | None = None,
         disk: str | None = None,
@@ -183,6 +189,7 @@ class Client:
         """Submit a command, and return without waiting for it. With `image=None` it runs in a sandboxed process.
 
         The command works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
+        `include` sends paths that would stay at home. `secrets` names variables of this process or the folder's `.env`.
         `grid` makes a task for each combination of its values, and `array` one for each index. The other arguments are
         the options of `dms run`; a duration is seconds, a timedelta, or a text such as "10m".
         """
@@ -191,6 +198,10 @@ class Client:
         folder = arguments.parse_upload(upload)
         if image is None and folder is not None:
             raise InvalidArgument("upload needs an image: a sandbox gets no files")
+        included = list_texts("include", include)
+        if included and folder is None:
+            raise InvalidArgument("include needs a folder to upload")
+        secret_values = read_secret_values(list_texts("secrets", secrets), folder)
         array_fields = None
         if grid is not None or array is not None:
             indices = arguments.format_indices(array, max_parallel)
@@ -232,16 +243,22 @@ class Client:
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
         try:
-            text = render_valid_ensemble(task)
+            render_valid_ensemble(task)
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
+        selected = (
+            None
+            if folder is None
+            else prepare_upload(self._session, folder, task.build_upload_options(included))
+        )
         if not disk:
             task = allow_free_disk(self._session, task)
-            text = render_valid_ensemble(task)
+        task = add_secrets(self._session, task, secret_values)
+        text = render_valid_ensemble(task)
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
         submitter.check_price(text, own=own_machines, on=options.on)
-        if folder is not None:
-            text = upload_task_folder(self._session, task, folder, disk=disk)
+        if selected is not None:
+            text = upload_task_folder(self._session, task, selected, disk=disk)
         request = options.build_request() | {"Ensemble": text}
         if array_fields is not None:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
@@ -255,6 +272,7 @@ class Client:
         name: str = "",
         profiles: str | Iterable[str] = (),
         env_files: StrPath | Iterable[StrPath] = (),
+        include: StrPath | Iterable[StrPath] = (),
         replace: bool = False,
         strict: bool = False,
         on: str | None = None,
@@ -293,7 +311,7 @@ class Client:
         )
         if project is None:
             raise InvalidArgument(f"{Path.cwd()} has no compose file; pass the path of a file")
-        uploads = Uploads(site=session)
+        uploads = Uploads(site=session, include=list_texts("include", include))
         file, loaded = read_project_files(session, project, uploads)
         if isinstance(loaded, bytes) and (profiles or env_files):
             raise InvalidArgument(f"profiles and env_files are for compose files; {file} is an ensemble")
@@ -349,6 +367,7 @@ class Client:
         *,
         delete: bool = False,
         exclude: str | Iterable[str] = (),
+        include: StrPath | Iterable[StrPath] = (),
         checksum: bool = False,
         dry_run: bool = False,
         owner: tuple[int, int] | None = None,
@@ -357,12 +376,14 @@ class Client:
         """Copy what differs from a folder to the volume `NAME` or `NAME:/PATH`, which is created if it is missing.
 
         `delete` also deletes the files that only the volume has. `owner` is the user id and the group id of the files.
+        A folder with credentials is refused, unless `include` or `exclude` names them.
         """
         result = sync_volume(
             self._session,
             _build_endpoints(arguments.require_folder(folder), volume, uploads=True),
             delete=delete,
             exclude=list_texts("exclude", exclude),
+            include=list_texts("include", include),
             checksum=checksum,
             dry_run=dry_run,
             owner=owner,
@@ -420,7 +441,7 @@ def _build_endpoints(folder: Path, volume: str, *, uploads: bool) -> SyncEndpoin
     name, _, path = str(volume).partition(":")
     if not name or name.startswith((".", "/")):
         raise InvalidArgument(f"{volume!r} is not a volume: write NAME or NAME:/PATH")
-    return SyncEndpoints(folder.absolute(), str(folder), name, path or "/", uploads)
+    return SyncEndpoints(folder.absolute(), name, path or "/", uploads)
 
 
 def _require_complete_sync(result: SyncResult) -> SyncResult:

@@ -18,12 +18,14 @@ from dmsweb.client.errors import SiteRefusal
 if TYPE_CHECKING:
     from dmsweb.client.reporting import Reporter
     from dmsweb.client.transport import Transport
+    from dmsweb.home import Home
 
 
 class SiteSession(ABC):
     """A site, and the `output` to which work on it reports."""
 
     output: Reporter
+    home: Home
     outage_timeout_s = math.inf
 
     @property

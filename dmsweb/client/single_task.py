@@ -24,10 +24,10 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
-from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
 from deployments.spec.translate.project.interpolation import chain_variables
-from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_ignored_arguments
+from dmsweb.client.files.repository import RepositoryUpload
+from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import upload_or_fetch_folder
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
@@ -132,6 +132,12 @@ class SingleTask:
             "allocations": {SINGLE_JOB_NAME: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
+
+    def build_upload_options(self, include: Sequence[str]) -> UploadOptions:
+        """Return the options for the upload of its folder. Ignored paths that the command names travel, too."""
+        return UploadOptions(
+            include=include, command=[*self.entrypoint, *self.command], mount=FOLDER, workdir=self.workdir
+        )
 
     def _validate_options(self) -> None:
         """Refuse what an ensemble accepts, but what cannot do what the person means."""
@@ -291,14 +297,10 @@ def allow_free_disk(session: SiteSession, task: SingleTask) -> SingleTask:
     return task
 
 
-def upload_task_folder(session: SiteSession, task: SingleTask, folder: Path | str, *, disk: str) -> str:
+def upload_task_folder(
+    session: SiteSession, task: SingleTask, upload: SelectedUpload | RepositoryUpload, *, disk: str
+) -> str:
     """Upload the task's folder, and return the ensemble that runs in it. Without `disk`, the folder decides that."""
-    if isinstance(folder, Path):
-        ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
-        command = [*task.entrypoint, *task.command]
-        warn_about_ignored_arguments(
-            session.output, folder, ignored, command, mount=FOLDER, workdir=task.workdir
-        )
-    digest, size = upload_or_fetch_folder(session, folder)
+    digest, size = upload_or_fetch_folder(session, upload)
     task = replace(task, folder=digest, disk=disk or f"{size + EXTRA_DISK_BYTES}B")
     return dump_escaped_ensemble(task.build_ensemble())

@@ -65,11 +65,11 @@ pathlib.Path("lines.json").write_text(json.dumps(lines))
 
 
 @pytest.mark.ci
-def test_program_trains_in_its_folder_with_only_the_upload_warning_and_no_signal_handlers(
-    site: Site, tmp_path: Path
-) -> None:
-    (tmp_path / "train.sh").write_text("mkdir out; echo 42 > out/model; echo é; echo; echo é; printf end")
-    (tmp_path / ".env").write_text("WARNED_ABOUT=1")
+def test_program_trains_in_its_folder_without_output_or_signal_handlers(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "train.sh").write_text(
+        "test -e .env || mkdir out; echo 42 > out/model; echo é; echo; echo é; printf end"
+    )
+    (tmp_path / ".env").write_text("STAYS_AT_HOME=1")
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "DMS_URL": site.url, "DMS_TOKEN": site.token}
     process = subprocess.run(
         [sys.executable, "-c", PROGRAM],
@@ -80,8 +80,7 @@ def test_program_trains_in_its_folder_with_only_the_upload_warning_and_no_signal
         timeout=TIMEOUT_S,
     )
     assert (process.stdout, process.returncode) == ("", 0), process.stderr
-    (warning,) = process.stderr.splitlines()
-    assert warning.startswith("the folder . is sent with .env")
+    assert not process.stderr
     assert json.loads((tmp_path / "lines.json").read_text()) == ["é", "", "é", "end"]
     assert (tmp_path / "out/model").read_text() == "42\n"
 

@@ -18,9 +18,8 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE
-from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.client.files.ignore import make_ignore_file_reader
 from dmsweb.client.files.scan import TreeScanner
+from dmsweb.client.files.selection.complete import select_build_context
 
 ROUNDS = int(os.environ.get("DMS_IGNORE_ROUNDS", "60"))
 FOLDERS = ["/".join(steps) for depth in (1, 2, 3) for steps in product(("a", "ab", "tls"), repeat=depth)]
@@ -110,7 +109,7 @@ def test_ignore_file_excludes_the_same_files_as_docker(engine: str, tmp_path: Pa
             entries = TreeScanner(
                 tmp_path,
                 lambda *_: None,
-                IgnoreRules.for_build(make_ignore_file_reader(tmp_path), "Dockerfile"),
+                select_build_context(tmp_path, "Dockerfile", set()),
             ).iter_entries()
             ours = sorted(os.fsdecode(entry.path) for entry in entries if entry.type == FILE)
         except Refusal:

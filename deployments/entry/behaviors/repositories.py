@@ -14,7 +14,8 @@ from node.actors.registry import Call, behavior
 @behavior("/dms/node/deployment/files/git", request=RepositoryRequest, response=RepositoryResponse)
 def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
     """Fetch the files of a Git repository for the caller. This may take a minute."""
-    repository = replace(Repository.parse(request.address), dockerfile=request.dockerfile)
+    include = None if request.include is None else tuple(request.include)
+    repository = replace(Repository.parse(request.address), dockerfile=request.dockerfile, include=include)
     fetched = fetch_git_repository(call.invoker, add_git_login(call.invoker, repository))
     return RepositoryResponse(
         bundle=fetched.bundle.digest,

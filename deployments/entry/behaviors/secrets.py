@@ -41,6 +41,7 @@ from deployments.storage.secret.messages import (
     SecretSetResponse,
     SecretUser,
 )
+from deployments.storage.secret.numbered import KEPT_COUNT, list_numbered_secrets, store_numbered_secret
 from deployments.storage.secret.selectors import load_usable_secrets, secrets_visible_to
 from deployments.storage.secret.services import (
     list_missing_secrets,
@@ -67,7 +68,10 @@ def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
     Containers get the new value at their next start.
     """
     owner, team = _resolve_secret_owner(call, request.team)
-    row, new = store_secret(request.name, request.value(), owner=owner, team=team, by=call.invoker)
+    store = store_numbered_secret if request.numbered else store_secret
+    row, new = store(request.name, request.value(), owner=owner, team=team, by=call.invoker)
+    if request.numbered and new:
+        _delete_unused(list_numbered_secrets(request.name, owner=owner, team=team)[KEPT_COUNT:])
     consumers = list_secret_consumers([row])[row.pk]
     outcomes = list(_restart_consumers(call, row, consumers)) if request.restart else []
     return SecretSetResponse(
@@ -78,6 +82,13 @@ def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
         not_restarted=[f"{outcome.allocation}: {outcome.problem}" for outcome in outcomes if outcome.problem],
         restarts=[SecretRestart(name=outcome.service, problem=outcome.problem) for outcome in outcomes],
     )
+
+
+def _delete_unused(secrets: list[Secret]) -> None:
+    consumers = list_secret_consumers(secrets)
+    for secret in secrets:
+        if not consumers[secret.pk]:
+            secret.delete()
 
 
 def _resolve_secret_owner(call: Call, team: str) -> tuple[Identity | None, Team | None]:

@@ -63,7 +63,8 @@ class Bundle:
         """Return its bytes, whose hash is the digest of the bundle."""
         body = {"type": self.type, "entries": self.entries, "bytes": self.size, "list": self.list}
         if self.origin is not None:
-            body["git"] = {"address": self.origin.address, "dockerfile": self.origin.dockerfile}
+            include = {} if self.origin.include is None else {"include": self.origin.include}
+            body["git"] = {"address": self.origin.address, "dockerfile": self.origin.dockerfile, **include}
         return json.dumps({"V1": body}, separators=(",", ":")).encode()
 
     @property
@@ -105,8 +106,10 @@ def _parse_origin(body: Any) -> Repository | None:
     """Return the repository of a document. The files are of use without it, so an unreadable one counts as none."""
     match body:
         case {"git": {"address": str(address), "dockerfile": str() | None as dockerfile}}:
+            paths = body["git"].get("include")
+            include = tuple(map(str, paths)) if isinstance(paths, list) else None
             with suppress(Refusal):
-                return replace(Repository.parse(address), dockerfile=dockerfile)
+                return replace(Repository.parse(address), dockerfile=dockerfile, include=include)
     return None
 
 

@@ -13,7 +13,7 @@ import unicodedata
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final
+from typing import Final, Protocol
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import detect_encoding
@@ -41,6 +41,8 @@ class IgnorePatterns:
         self.name = name
         if len(content) > IGNORE_MAX_BYTES:
             raise Refusal("invalid_ignore_file", f"{name} may have {IGNORE_MAX_BYTES >> 10} KiB")
+        # The paths of the exceptions that have no wildcards.
+        self.literal_exceptions: set[str] = set()
         self._steps: list[str] = []
         starts: list[int] = []
         of_exceptions: list[int] = []
@@ -51,6 +53,8 @@ class IgnorePatterns:
             self._steps += _compile_pattern(text, f"{name}, line {number}")
             if text.startswith("!"):
                 of_exceptions += range(starts[-1], len(self._steps))
+                if all(_is_letter(step) for step in self._steps[starts[-1] : -1]):
+                    self.literal_exceptions.add("".join(step[-1] for step in self._steps[starts[-1] : -1]))
         self._stars, self._any, self._folders, self._last = (
             self._build_step_mask(kind.__eq__) for kind in (STAR, ANY, FOLDERS, END)
         )
@@ -65,6 +69,13 @@ class IgnorePatterns:
         """Say whether the file or folder at `path` is left out."""
         folder, _, name = path.rpartition("/")
         return self._match_name(*self._inside(folder), name)[0]
+
+    def has_exception_for(self, path: str) -> bool:
+        """Say whether an exception names this very path."""
+        folder, _, name = path.rpartition("/")
+        if not self.has_exception_below(folder):
+            return False
+        return bool(self._match_name(*self._inside(folder), name)[1] & self._last & self._exceptions)
 
     def has_exception_below(self, folder: str) -> bool:
         """Say whether an exception could name something in a folder."""
@@ -174,6 +185,10 @@ def _compile_pattern(text: str, place: str) -> list[str]:
     return [*steps, END]
 
 
+def _is_letter(step: str) -> bool:
+    return step not in (STAR, ANY, FOLDERS, "?") and not step.startswith("[")
+
+
 def _accepts_letter(step: str, letter: str) -> bool:
     if step in (STAR, ANY, FOLDERS, END):
         return False
@@ -183,6 +198,16 @@ def _accepts_letter(step: str, letter: str) -> bool:
         return step[-1] == letter
     ranges = _RANGE.findall(step[1:-1].removeprefix("^"))
     return any(first <= letter <= (last or first) for first, last in ranges) != step.startswith("[^")
+
+
+class PathFilter(Protocol):
+    """Says which files of a folder stay behind."""
+
+    def matches(self, path: bytes) -> bool:
+        """Say whether the file or folder at `path` stays behind, unless something in it travels."""
+
+    def matches_all(self, path: bytes) -> bool:
+        """Say whether a folder stays behind with everything in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,11 +238,6 @@ class IgnoreRules:
         ):  # the node must not use it in place of one that does not travel
             files.append(IgnorePatterns(DOCKERIGNORE.encode(), "the unused ignore file"))
         return cls(files, (dockerfile, *docker))
-
-    @property
-    def file_names(self) -> list[str]:
-        """The names of the ignore files in effect. Patterns may also come from an option."""
-        return [patterns.name for patterns in self.files if patterns.name.endswith((DMSIGNORE, DOCKERIGNORE))]
 
     def matches(self, path: bytes) -> bool:
         """Say whether the file or folder at `path` stays behind, unless something in it travels."""

@@ -25,8 +25,9 @@ def is_repository_address(text: str) -> bool:
 class Repository:
     """A repository with a branch, tag or commit (empty: its own default), and a folder in it (empty: all).
 
-    With a `dockerfile`, only the files for its build are wanted; an inline one has an empty path. `login` is the
-    value of a secret, `USER:TOKEN` or `TOKEN`, for a server that asks for one.
+    With a `dockerfile`, only the files for its build are wanted; an inline one has an empty path. With `include`,
+    only those of an upload are, which also takes these paths. `login` is the value of a secret, `USER:TOKEN` or
+    `TOKEN`, for a server that asks for one.
     """
 
     HINT: ClassVar = "write https://HOST/PATH.git#BRANCH:FOLDER, without a name or a password"
@@ -35,6 +36,7 @@ class Repository:
     ref: str = ""
     folder: str = ""
     dockerfile: str | None = None
+    include: tuple[str, ...] | None = None
     login: bytes = field(default=b"", repr=False, compare=False)
 
     @property

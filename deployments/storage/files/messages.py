@@ -93,6 +93,13 @@ class RepositoryRequest(Message):
         max_length=PATH_MAX,
         description="For a build: leave out what the ignore files for this Dockerfile name; empty for an inline one.",
     )
+    include: list[Annotated[str, Field(max_length=PATH_MAX)]] | None = Field(
+        None,
+        alias="Include",
+        max_length=100,
+        description="For an upload: leave out credentials and what the ignore files name, except these paths. "
+        "Without this field, nothing is left out.",
+    )
 
 
 class RepositoryResponse(BundleResponse):

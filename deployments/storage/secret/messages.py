@@ -21,6 +21,11 @@ class SecretSetRequest(Message):
     secret_base64: str = Field("", alias="SecretBase64", description="A value that is no text, in base64.")
     team: str = Field("", alias="Team", max_length=130, description=TEAM)
     restart: bool = Field(False, alias="Restart", description="Restart the running allocations that use it.")
+    numbered: bool = Field(
+        False,
+        alias="Numbered",
+        description="Change no existing secret: return the secret `Name.N` that has this value, or store the next one.",
+    )
 
     def value(self) -> bytes:
         """Return the value; raise Refusal if it is given twice or is not base64."""

@@ -68,6 +68,7 @@ def apply(
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
+    include: tuple[str, ...],
     name: str,
     base: int | None,
     pull: bool,
@@ -83,7 +84,7 @@ def apply(
     files = choose_files(named_files, files)
     choices = DeploymentOptions(on=on, own_machines=own_machines, max_runtime_s=max_runtime).build_request()
     choices |= build_reset_fields(resets, on=on, own_machines=own_machines, max_runtime=max_runtime)
-    uploads = Uploads(site=session)
+    uploads = Uploads(site=session, include=include)
     source = SourceOptions(files, profiles, env_files)
     text, warnings = load_ensemble_text(session, source, uploads, strict=strict)
     uploads.upload(session)  # the site compares the contents of files

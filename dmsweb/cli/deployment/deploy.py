@@ -88,6 +88,7 @@ def deploy(
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
+    include: tuple[str, ...],
     name: str,
     deadline: float | None,
     max_runtime: float | None,
@@ -115,7 +116,7 @@ def deploy(
     reset_fields = build_reset_fields(resets, on=on, own_machines=own_machines, max_runtime=max_runtime)
     if times and array is not None:
         raise click.UsageError("an array cannot have a schedule")
-    uploads = Uploads(site=session)
+    uploads = Uploads(site=session, include=include)
     text, warnings = load_ensemble_text(
         session, SourceOptions(files, profiles, env_files), uploads, strict=strict
     )

@@ -97,6 +97,7 @@ def plan(
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
+    include: tuple[str, ...],
     strict: bool,
     name: str,
     queue: bool,
@@ -105,7 +106,7 @@ def plan(
     own_machines: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the deployment cannot be placed now."""
-    has_file_options = any((profiles, env_files, strict, name, queue, replace, on, own_machines))
+    has_file_options = any((profiles, env_files, include, strict, name, queue, replace, on, own_machines))
     # A deployment comes before a file of the same name.
     if (
         not files
@@ -119,7 +120,10 @@ def plan(
         _print_next_step(session, deployment)
         return
     text, warnings = load_ensemble_text(
-        session, SourceOptions(files, profiles, env_files), Uploads(site=session), strict=strict
+        session,
+        SourceOptions(files, profiles, env_files),
+        Uploads(site=session, include=include),
+        strict=strict,
     )
     request = {
         "Ensemble": text,

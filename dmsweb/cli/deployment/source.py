@@ -14,6 +14,7 @@ from deployments.spec.formats.answers import Doubt
 from deployments.spec.translate import ProjectOutline, Translation
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options
+from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
 from dmsweb.client.files.compose import ComposeFiles
 from dmsweb.client.files.source import (
@@ -43,8 +44,9 @@ class SourceOptions:
 
 
 def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of `SourceOptions` to a verb."""
+    """Add the options of `SourceOptions`, and `--include` for its uploads, to a verb."""
     for option in (
+        include_option,
         click.option(
             "--env-file",
             "env_files",

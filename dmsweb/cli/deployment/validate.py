@@ -33,6 +33,7 @@ def validate(
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
+    include: tuple[str, ...],
     strict: bool,
 ) -> None:
     """Print the errors and warnings, and exit with code 1 if the ensemble is invalid.
@@ -40,7 +41,9 @@ def validate(
     With --json, the document is {valid, errors[], warnings[]}. What differs from compose is a warning.
     """
     file, loaded = read_source(
-        session, SourceOptions((*files, *named_files), profiles, env_files), Uploads(site=session)
+        session,
+        SourceOptions((*files, *named_files), profiles, env_files),
+        Uploads(site=session, include=include),
     )
     if isinstance(loaded, Translation):
         parsed = EnsembleParseResult(loaded.ensemble, loaded.errors, tuple(list_compose_differences(loaded)))

@@ -39,6 +39,7 @@ from dmsweb.cli.familiar.deployed_project import DeployedProject
 from dmsweb.cli.familiar.inspection import config, port, top
 from dmsweb.cli.familiar.up import up
 from dmsweb.cli.familiar.verbs import version
+from dmsweb.cli.files.folder_option import include_option
 from dmsweb.cli.log.logs import logs
 from dmsweb.cli.run.docker_syntax import RunCommand
 
@@ -106,7 +107,8 @@ def kill(session: Session, services: tuple[str, ...]) -> None:
 @cli_command("cp", help="Copy files from or to a service: SERVICE:/path on one side.", group=compose)
 @click.argument("source")
 @click.argument("target")
-def copy(session: Session, source: str, target: str) -> None:
+@include_option
+def copy(session: Session, source: str, target: str, include: tuple[str, ...]) -> None:
     """Run `cp` with the first copy of the service."""
     name = resolve_deployment_name(session, "")
 
@@ -116,7 +118,8 @@ def copy(session: Session, source: str, target: str) -> None:
             return text
         return f"{session.deployment(name)['id']}/{resolve_replica_names(session, name, [service])[0]}:{path}"
 
-    invoke_command("cp", [END_OF_OPTIONS, qualify_path(source), qualify_path(target)])
+    options = [f"--include={path}" for path in include]
+    invoke_command("cp", [*options, END_OF_OPTIONS, qualify_path(source), qualify_path(target)])
 
 
 class ServiceCommand(RunCommand):

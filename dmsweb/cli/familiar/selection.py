@@ -42,9 +42,10 @@ class ServiceSelection:
         replicas: Mapping[str, int],
         *,
         no_deps: bool,
+        include: Sequence[str],
     ) -> Self:
         """Translate the project. With `requested` services, the others stay as they are deployed."""
-        project, uploads = get_project_options(), Uploads(site=session)
+        project, uploads = get_project_options(), Uploads(site=session, include=include)
         source = SourceOptions(project.files, project.profiles, project.env_files)
         text, warnings = load_ensemble_text(session, source, uploads, strict=False)
         ensemble = parse_ensemble(text).require_ensemble()

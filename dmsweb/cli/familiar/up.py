@@ -21,6 +21,7 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import resolve_deployment_name
 from dmsweb.cli.deployment.waiting import print_failed_log_tails
 from dmsweb.cli.familiar.deployed_project import DeployedProject
+from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client.instances import UNENDED, fetch_instances
 from dmsweb.client.waiting import watch_site
 
@@ -68,6 +69,7 @@ WAIT_S = RenewedTimeout(900)
     expose_value=False,
     help="Has no effect: changed images are always built, and dropped services end.",
 )
+@include_option
 @accept_price_option
 def up(
     session: Session,
@@ -80,6 +82,7 @@ def up(
     judge: str | None,
     aborts: bool,
     dry_run: bool,
+    include: tuple[str, ...],
     yes: bool,
 ) -> None:
     """Apply the project, and start what that leaves ended. Without --detach, run `logs` and `stop`."""
@@ -98,7 +101,12 @@ def up(
     deployed.warn_about_legacy_volumes(yes=yes or dry_run)
     deployed.preserve_services_and_volumes(services)
     selection = ServiceSelection.from_project(
-        session, deployed, services, parse_replica_counts(scales) if scales else {}, no_deps=no_deps
+        session,
+        deployed,
+        services,
+        parse_replica_counts(scales) if scales else {},
+        no_deps=no_deps,
+        include=include,
     )
     if has_schedule(selection.text):
         submit_schedule(

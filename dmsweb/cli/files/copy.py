@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import cast
 from urllib.parse import quote
@@ -18,12 +18,17 @@ from deployments.spec.formats.archives import (
     open_chunk_stream,
     sanitize_archive,
 )
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.client.files.private_files import warn_about_private_files
-from dmsweb.client.files.results import FROM_WORKLOAD, iter_response_chunks, open_local_root
+from dmsweb.cli.files.folder_option import include_option
+from dmsweb.client import answers
+from dmsweb.client.files.results import FROM_WORKLOAD, iter_response_chunks, open_local_root, remember_results
+from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
+from dmsweb.client.files.selection.named_paths import require_included_paths
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
 from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
-from workers.storage.browse.unpacker import unpack_into_tree
+from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19
@@ -41,7 +46,8 @@ MESSAGE_BYTES = 1 << 19
     type=click.IntRange(min=1),
     help="Copy from the results of this earlier attempt of a job, such as before a start that began empty.",
 )
-def copy(session: Session, source: str, target: str, attempt: int | None) -> None:
+@include_option
+def copy(session: Session, source: str, target: str, attempt: int | None, include: tuple[str, ...]) -> None:
     """Choose the direction, and run the copy. Exit with 1 if something was left out."""
     remote_source, remote_target = _parse_remote_path(source), _parse_remote_path(target)
     if (remote_source is None) == (remote_target is None):
@@ -53,6 +59,7 @@ def copy(session: Session, source: str, target: str, attempt: int | None) -> Non
         raise click.UsageError("--attempt copies from NAME:/path to a path of this machine")
     try:
         if remote_source is None:
+            _require_included_credentials(source, include)
             code = _upload(session, source, *cast(RemotePath, remote_target))
         elif attempt:
             code = _download_attempt(session, *remote_source, target, attempt)
@@ -95,15 +102,17 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                     sys.stdout.buffer.flush()
                     return operation.finish()
                 only = "" if get_archive_name(path) == "." else get_archive_name(path)
-                totals = unpack_into_tree(
-                    open_local_root(),
-                    _make_absolute(target),
-                    operation.open_output(),
-                    FROM_WORKLOAD,
-                    left_out.append,
-                    only=only,
-                    on_progress=on_progress,
-                )
+                is_job = _is_job(session, operation.allocation_id)
+                with _remember_copy(session, target, only) if is_job else nullcontext(FROM_WORKLOAD) as rules:
+                    totals = unpack_into_tree(
+                        open_local_root(),
+                        _make_absolute(target),
+                        operation.open_output(),
+                        rules,
+                        left_out.append,
+                        only=only,
+                        on_progress=on_progress,
+                    )
         except (FileOperationError, InvalidArchiveError):
             if operation.ended:  # the other side says why the archive ends early
                 operation.finish()
@@ -121,17 +130,42 @@ def _download_attempt(session: Session, name: str, path: str, target: str, attem
             f"/deployments/{quote(deployment, safe='')}/results/earlier/", params=query
         ) as response,
         _show_progress(session, None) as on_progress,
+        _remember_copy(session, target, get_archive_name(path)) as rules,
     ):
         totals = unpack_into_tree(
             open_local_root(),
             _make_absolute(target),
             open_chunk_stream(iter_response_chunks(response)),
-            FROM_WORKLOAD,
+            rules,
             left_out.append,
             only=get_archive_name(path),
             on_progress=on_progress,
         )
     return _report_copy(session, totals, target, left_out)
+
+
+def _is_job(session: Session, allocation_id: str) -> bool:
+    """Say whether the files of an allocation are results. Those of a service, such as its settings, are none."""
+    with suppress_missing_or_forbidden():
+        allocation: answers.Allocation = session.get(f"/allocations/{allocation_id}/")
+        return allocation["type"] == "task"
+    return False
+
+
+def _remember_copy(session: Session, target: str, name: str) -> AbstractContextManager[UnpackOptions]:
+    """Remember what arrives as `target`, or under `name` if that is an existing folder."""
+    place = Path(target).resolve()
+    if place.is_dir():
+        return remember_results(session, place, place / name)
+    return remember_results(session, place.parent, place)
+
+
+def _require_included_credentials(source: str, include: tuple[str, ...]) -> None:
+    """Refuse a folder with credentials that `--include` does not name. As in Docker, no ignore file counts."""
+    if source != STREAM and (folder := Path(source)).is_dir():
+        included = require_included_paths(folder, include)
+        selection = scan_copied_folder(folder, included, IgnoreRules(), uses_dmsignore=False)
+        require_no_withheld_credentials(folder, selection, remedy="move them out of the folder")
 
 
 def _upload(session: Session, source: str, deployment: str, path: str) -> int:
@@ -144,7 +178,6 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     else:
         facts, chunks = pack_tree_path(open_local_root(), _make_absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
-        warn_about_private_files(session.output, Path(source), f"the folder {source}", None)
     with RemoteFileOperation.for_allocation(session, deployment, "unpack", path) as operation:
         with _show_progress(session, size) as on_progress:
             try:

@@ -23,3 +23,11 @@ class FolderOrRepository(click.Path):
             if isinstance(value, str) and is_repository_address(value)
             else super().convert(value, param, ctx)
         )
+
+
+include_option = click.option(
+    "--include",
+    multiple=True,
+    metavar="PATH",
+    help="Send this file or folder although it would stay at home, as credentials do. May be repeated.",
+)

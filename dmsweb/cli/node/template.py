@@ -14,10 +14,11 @@ from dmsweb.cli.common.command_line import invoke_command
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.cli.files.folder_option import FolderOrRepository
+from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
 from dmsweb.client import answers
 from dmsweb.client.files.repository import FETCH_S
-from dmsweb.client.files.upload import upload_or_fetch_folder
+from dmsweb.client.files.selection.upload import UploadOptions
+from dmsweb.client.files.upload import prepare_upload, upload_or_fetch_folder
 
 template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"
@@ -90,6 +91,7 @@ def show(session: Session, name: str, search: str, group: str) -> None:
     metavar="FOLDER",
     help="Run it in a copy of this folder, at /work. The address of a Git repository works, too.",
 )
+@include_option
 @on_option
 def deploy(
     session: Session,
@@ -99,6 +101,7 @@ def deploy(
     update: bool,
     sleep_after: str,
     upload: str | None,
+    include: tuple[str, ...],
     on: str,
 ) -> None:
     """Let the site fill the template, and go on as `deploy`."""
@@ -122,13 +125,17 @@ def deploy(
         values["on"], on = on, ""
     if upload is not None and "upload" in field_names:
         values["upload"], upload = upload, None
+    if include and "include" in field_names:
+        values["include"], include = ",".join(include), ()
     request: dict[str, object] = {"Name": name, "Values": values, "Update": update, "SleepAfter": sleep_after}
     if on:
         request["On"] = on
     if upload is not None:
         folder = FolderOrRepository().convert(upload, None, None)
         session.call(FILL, request | {"Folder": TRIAL_DIGEST})  # a mistake must not cost a long upload
-        request["Folder"], _ = upload_or_fetch_folder(session, folder)
+        request["Folder"], _ = upload_or_fetch_folder(
+            session, prepare_upload(session, folder, UploadOptions(include=include))
+        )
     response = session.call(FILL, request)
     if only_print:
         session.show(response, response["Ensemble"].rstrip())

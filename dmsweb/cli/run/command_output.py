@@ -13,6 +13,7 @@ from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog, format_notice
 
 STREAMS = ("stdout", "stderr")
+TAIL_BYTES = 2_048
 
 
 class CommandOutput:
@@ -26,10 +27,17 @@ class CommandOutput:
         self._progress = progress
         self._collects = collects
         self._chunks: defaultdict[str, list[bytes]] = defaultdict(list)
+        self._tails = dict.fromkeys(STREAMS, b"")
         self._notices: set[str] = set()
+
+    @property
+    def tail(self) -> str:
+        """The end of both streams, where a program says why it has failed."""
+        return b"\n".join(self._tails.values()).decode(errors="replace")
 
     def write_text(self, stream: str, text: bytes) -> None:
         """Pass text on. If nobody reads it any more, drop it: the job and its results do not depend on that."""
+        self._tails[stream] = (self._tails[stream] + text[-TAIL_BYTES:])[-TAIL_BYTES:]
         if self._collects:
             self._chunks[stream].append(text)
             return

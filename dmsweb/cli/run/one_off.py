@@ -27,10 +27,16 @@ ONE_OFF_FIELDS = ("ID", "Service", "Command", "Entrypoint", "Environment", "Resu
 
 
 def submit_one_off(
-    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
+    session: Session,
+    payload: dict[str, Any],
+    deployment: str,
+    files: Sequence[str],
+    *,
+    include: Sequence[str],
+    yes: bool,
 ) -> answers.RunResponse:
     """Start what the service depends on if that has ended, and submit the command."""
-    payload = _add_project_fields(session, payload, deployment, files)
+    payload = _add_project_fields(session, payload, deployment, files, include)
     try:
         return call_with_price_confirmation(session, RUN, payload, yes=yes)
     except Refusal as refusal:
@@ -61,10 +67,16 @@ def start_and_wait(
 
 
 def schedule_one_off(
-    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
+    session: Session,
+    payload: dict[str, Any],
+    deployment: str,
+    files: Sequence[str],
+    *,
+    include: Sequence[str],
+    yes: bool,
 ) -> None:
     """Make a schedule of the command. If the service is deployed, each run is like its version of that moment."""
-    payload = _add_project_fields(session, payload, deployment, files)
+    payload = _add_project_fields(session, payload, deployment, files, include)
     if payload["ID"] and payload["Service"] in _fetch_service_names(session, payload["ID"]):
         payload.pop("Ensemble", None)
     del payload["Stdin"]
@@ -78,14 +90,14 @@ def _fetch_service_names(session: Session, deployment: str) -> set[str]:
 
 
 def _add_project_fields(
-    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str]
+    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], include: Sequence[str]
 ) -> dict[str, Any]:
     """Add the deployment, and the ensemble of `files` or this folder. With only `deployment`, there is none."""
     project = get_project_options()
     if files or project.env_files or project.directory or not deployment:
         if not files:
             resolve_deployment_name(session, "")  # says what to do in a folder without a compose file
-        uploads = Uploads(site=session)
+        uploads = Uploads(site=session, include=include)
         source = SourceOptions(tuple(files), project.profiles, project.env_files, service=payload["Service"])
         text, _ = load_ensemble_text(session, source, uploads, strict=False)
         uploads.upload(session)

@@ -26,13 +26,17 @@ from dmsweb.cli.common.options import FiniteNumber, Seconds
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
 from dmsweb.cli.deployment.show import print_inherited_publications
-from dmsweb.cli.files.folder_option import FolderOrRepository
+from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
 from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.outcome import EXIT_DMS_ERROR
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
+from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.selection.upload import SelectedUpload
+from dmsweb.client.files.upload import prepare_upload
+from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.single_task import (
     CPU,
     DISK,
@@ -151,6 +155,14 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     help="Set the variables in this file, which is written as for compose. May be repeated.",
 )
 @click.option(
+    "--secret",
+    "secrets",
+    multiple=True,
+    metavar="NAME",
+    help="Set a variable to its value in your shell, or else in the project's .env. The site stores it as a secret, "
+    "and masks it in logs. May be repeated.",
+)
+@click.option(
     "--port",
     "-p",
     "--publish",
@@ -179,9 +191,10 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "folder",
     type=FolderOrRepository(),
     default=None,
-    help="Run the command in a copy of this folder. Files that match its .dmsignore or .dockerignore are "
-    "not uploaded. The address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
+    help="Run the command in a copy of this folder. Credentials, ignored files and earlier results stay at "
+    "home. The address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
 )
+@include_option
 @click.option(
     "--results",
     multiple=True,
@@ -261,7 +274,9 @@ def run(
     deadline: float | None,
     environment: tuple[str, ...],
     env_files: tuple[str, ...],
+    secrets: tuple[str, ...],
     folder: Path | str | None,
+    include: tuple[str, ...],
     results: tuple[str, ...],
     disk: str,
     service: str,
@@ -304,6 +319,8 @@ def run(
         raise click.UsageError("--timeout cannot be used with a terminal")
     if folder is not None and not get_abilities(executor).receives_files:
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
+    if include and folder is None and not service:
+        raise click.UsageError("--include needs --upload")
     result_mappings = [ResultMapping.parse(text) for text in results]
     image, command = ("", words) if service else _split_image_and_command(words, executor)
     feeds_stdin = not (detach or array) and has_input()
@@ -328,8 +345,10 @@ def run(
             **options,
         )
         text = dump_escaped_ensemble(task.build_ensemble())
-    except ShorthandError as error:
+        secret_values = read_secret_values(secrets, folder)
+    except (ShorthandError, InvalidArgument) as error:
         raise click.UsageError(str(error)) from None
+    upload = None
     try:
         downloader = (
             ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
@@ -343,19 +362,23 @@ def run(
                 submit_one_off,
             )
 
+            task = add_secrets(session, task, secret_values)
             payload |= _build_one_off_fields(task) | {"Service": service, "NoDependencies": no_deps}
             if times:
-                schedule_one_off(session, payload | times, deployment, files, yes=yes)
+                schedule_one_off(session, payload | times, deployment, files, include=include, yes=yes)
                 return
-            key = submit_one_off(session, payload, deployment, files, yes=yes)["EnsembleID"]
+            key = submit_one_off(session, payload, deployment, files, include=include, yes=yes)["EnsembleID"]
         else:
             parse_ensemble(text).require_ensemble()
+            if folder is not None:
+                upload = prepare_upload(session, folder, task.build_upload_options(include))
             if not disk:
                 task = allow_free_disk(session, task)
-                text = dump_escaped_ensemble(task.build_ensemble())
+            task = add_secrets(session, task, secret_values)
+            text = dump_escaped_ensemble(task.build_ensemble())
             yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)
-            if folder is not None:
-                text = upload_task_folder(session, task, folder, disk=disk)
+            if upload is not None:
+                text = upload_task_folder(session, task, upload, disk=disk)
             if array is not None:
                 submitted_array = submit_array_request(session, payload | {"Ensemble": text}, array, yes=yes)
                 if detach:
@@ -387,6 +410,12 @@ def run(
         stop_policy = StopPolicy.NOT_HANGUP if result_mappings or has_gpus else StopPolicy.ALL
         watcher = RunWatcher(session, key, timeout, feeder, downloader, tty=tty, stop_policy=stop_policy)
         code = watcher.follow_until_exit(remove)
+        if isinstance(upload, SelectedUpload) and (
+            hint := upload.explain_missing_paths(watcher.failure_output)
+        ):
+            session.output.log(f"hint: {hint}")
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
     except Refusal as refusal:
         if session.json:
             session.output.print_json(refusal.to_problem())

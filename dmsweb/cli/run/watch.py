@@ -124,6 +124,11 @@ class RunWatcher:
         self._is_stop_accepted = False
         self._stop_error: Refusal | None = None
 
+    @property
+    def failure_output(self) -> str:
+        """The last output of the job if it has failed, and else an empty text."""
+        return self._output.tail if self._snapshot and self._snapshot.deployment["status"] == FAILED else ""
+
     def follow_until_exit(self, remove: bool) -> int:
         """Follow the job until it has ended, and return the exit code. An earlier return says how to attach again."""
         with self._catch_signals():

@@ -13,6 +13,7 @@ from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import volume
+from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
 from workers.storage.browse.tree import format_file_name
@@ -61,6 +62,7 @@ def create(answer: answers.VolumeItem) -> str:
     metavar="PATTERN",
     help="Neither copy nor delete such paths: '*.pyc' at any depth, /build at the top. May be repeated.",
 )
+@include_option
 @click.option("--no-ignore", is_flag=True, help="Disregard the folder's .dmsignore.")
 @click.option("--checksum", is_flag=True, help="Also compare the content of files with equal size and time.")
 @click.option("--dry-run", is_flag=True, help="List what would change, and change nothing.")
@@ -72,6 +74,7 @@ def sync(
     delete: bool,
     chown: str,
     exclude: tuple[str, ...],
+    include: tuple[str, ...],
     no_ignore: bool,
     checksum: bool,
     dry_run: bool,
@@ -94,6 +97,7 @@ def sync(
             delete=delete,
             owner=owner,
             exclude=exclude,
+            include=include,
             no_ignore=no_ignore,
             checksum=checksum,
             dry_run=dry_run,
@@ -132,7 +136,7 @@ def _parse_endpoints(source: str, target: str) -> SyncEndpoints:
     if uploads and not Path(folder).is_dir():
         back = f"; the way back is {DMS} volumes sync {source} ./{target}" if "/" not in source else ""
         raise click.UsageError(f"{folder} is no folder{back}")
-    return SyncEndpoints(Path(folder).absolute(), folder, name, path or "/", uploads)
+    return SyncEndpoints(Path(folder).absolute(), name, path or "/", uploads)
 
 
 def _print_warnings(session: Session, result: SyncResult, *, uploads: bool) -> None:

@@ -25,7 +25,8 @@ FACTS_MAX_BYTES = 1 << 20
 class RemoteFileOperation:
     """One piece of work. Its output is a line of facts and then content, which `read` returns."""
 
-    def __init__(self, session: SiteSession, ticket_path: str) -> None:
+    def __init__(self, session: SiteSession, ticket_path: str, allocation_id: str = "") -> None:
+        self.allocation_id = allocation_id
         self._session, self._path = session, ticket_path
         self._window, self._in_flight_bytes = FIRST_WINDOW_BYTES, 0
         self._output: deque[bytes] = deque()
@@ -38,13 +39,9 @@ class RemoteFileOperation:
     def for_allocation(cls, session: SiteSession, deployment: str, action: str, path: str) -> Self:
         """Return work on a path in an allocation."""
         try:
-            return cls(
-                session,
-                session.call(
-                    "/dms/node/allocation/exec",
-                    {"EnsembleID": deployment, "Command": [path], "Files": action},
-                )["Path"],
-            )
+            request = {"EnsembleID": deployment, "Command": [path], "Files": action}
+            ticket = session.call("/dms/node/allocation/exec", request)
+            return cls(session, ticket["Path"], ticket["AllocationID"])
         except SiteRefusal as refusal:
             if refusal.rejects_unknown_field("Files"):
                 detail = "the site runs an earlier release, which cannot copy files"

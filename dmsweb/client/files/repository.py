@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.session import SiteSession
 
+FETCH: Final = "/dms/node/deployment/files/git"
 # The site fetches for at most some minutes.
 FETCH_S = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryUpload:
+    """A repository in place of a folder, with the paths of `--include`."""
+
+    address: str
+    include: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,19 +31,17 @@ class FetchedRepository:
 
 
 def fetch_repository_on_site(
-    session: SiteSession, address: str, dockerfile: str | None = None
+    session: SiteSession, address: str, *, dockerfile: str | None = None, include: Sequence[str] = ()
 ) -> FetchedRepository:
-    """Let the site fetch the files of a repository, or those for a Dockerfile, and say which commit they are."""
-    request = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})
+    """Let the site fetch the files of a repository for an upload, or for a Dockerfile, and name their commit."""
+    field, value = ("Include", list(include)) if dockerfile is None else ("Dockerfile", dockerfile)
     try:
-        response = session.call("/dms/node/deployment/files/git", request, timeout_s=FETCH_S)
+        response = session.call(FETCH, {"Address": address, field: value}, timeout_s=FETCH_S)
     except SiteRefusal as refusal:
-        if dockerfile is None or not refusal.rejects_unknown_field("Dockerfile"):
+        if not refusal.rejects_unknown_field(field):
             raise
-        session.output.log(
-            f"warning: {address}: the site's release does not apply its .dockerignore; 0.3.0 does"
-        )
-        return fetch_repository_on_site(session, address)
+        session.output.log(f"warning: {address}: the site's release leaves out none of its files")
+        response = session.call(FETCH, {"Address": address}, timeout_s=FETCH_S)
     session.output.log(f"{address} is at commit {response['Commit'][:12]}")
     for text in response["LeftOut"]:
         session.output.log(f"{address}: left out: {text}")

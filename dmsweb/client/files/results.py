@@ -8,7 +8,7 @@ import stat
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.results import AttemptResults
+from dmsweb.client.files.selection.download_history import record_results
 from dmsweb.client.optional_requests import is_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
@@ -38,6 +39,16 @@ Result = TypeVar("Result")
 def open_local_root() -> Tree:
     """Return the files of this machine."""
     return Tree(os.open("/", FOLDER))
+
+
+@contextmanager
+def remember_results(session: SiteSession, folder: Path, top: Path) -> Iterator[UnpackOptions]:
+    """Give the options for unpacking results into `folder`, at or below `top`. Later uploads leave them at home."""
+    changed: list[str] = []
+    try:
+        yield replace(FROM_WORKLOAD, on_change=changed.append)
+    finally:  # a part of the results would mislead the next run, too
+        record_results(session.home, session.output, top, (folder / path for path in changed))
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,13 +186,14 @@ class ResultsDownloader:
     ) -> None:
         place = mapping.resolve_destination()
         place.parent.mkdir(parents=True, exist_ok=True)
-        rules = replace(FROM_WORKLOAD, names=partial(self._choose_file_name, mark), replaces_links=True)
         resource = f"/allocations/{allocation}/results/{'copy/content/' if self._from_copy else ''}"
         with (
             self._session.output.track_transfer(f"fetching {mapping.path}") as progress,
             _open_results_archive(self._session, resource, mapping.path, deadline) as response,
             Tree(os.open(place.parent, FOLDER)) as above,
+            remember_results(self._session, place.parent, place) as rules,
         ):
+            rules = replace(rules, names=partial(self._choose_file_name, mark), replaces_links=True)
             unpacker = Unpacker(
                 above.root, place.name, rules, self._record_skipped, on_special_file=self._log_skipped
             )

@@ -32,7 +32,7 @@ from deployments.spec.formats.entries import (
     quote_file_name,
     validate_entry_stream,
 )
-from deployments.spec.formats.ignore import IgnoreRules
+from deployments.spec.formats.ignore import IgnoreRules, PathFilter
 
 # On average so many small files share a chunk, unless it is full before.
 FILES_PER_CHUNK: Final = 64
@@ -61,7 +61,7 @@ def scan_into_bundle(
     path: Path,
     sink: ChunkSink = lambda digest, data: None,
     *,
-    ignored: IgnoreRules | None = None,
+    ignored: PathFilter | None = None,
     max_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     owned: bool = False,
@@ -107,7 +107,7 @@ class TreeScanner:
         self,
         top: Path,
         sink: ChunkSink,
-        ignored: IgnoreRules,
+        ignored: PathFilter,
         *,
         dated: bool = False,
         owned: bool = False,

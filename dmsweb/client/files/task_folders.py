@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from dmsweb.client import answers
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader, make_safe_relative_path
+from dmsweb.client.files.selection.download_history import record_results
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 
@@ -63,9 +64,16 @@ class TaskFolders:
         (new / RECORD).write_text(json.dumps(task | {"Whole": complete}, indent=2) + "\n")
         if place.exists():
             (self.root / EARLIER).mkdir(exist_ok=True)
-            place.rename(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER))
-        new.rename(place)
+            self._move_folder(place, Path(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER)))
+        self._move_folder(new, place)
         (self.lacking.discard if complete else self.lacking.add)(task["Index"])
+
+    def _move_folder(self, folder: Path, place: Path) -> None:
+        """Rename a task's folder, and keep it out of later uploads."""
+        folder.rename(place)
+        root, place = self.root.resolve(), place.resolve()
+        paths = [root, place.parent, place, *place.rglob("*")]
+        record_results(self._session.home, self._session.output, root, paths)
 
     def _download_allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""

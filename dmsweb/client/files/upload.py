@@ -9,11 +9,10 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import encode_length_prefix
-from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_unreadable_dockerignore
-from dmsweb.client.files.private_files import warn_about_private_files
-from dmsweb.client.files.repository import fetch_repository_on_site
+from deployments.spec.formats.ignore import PathFilter
+from dmsweb.client.files.repository import RepositoryUpload, fetch_repository_on_site
 from dmsweb.client.files.scan import ScannedBundle, scan_into_bundle
+from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions, select_upload
 from dmsweb.client.reporting import ByteCounter
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
@@ -31,7 +30,7 @@ def upload_path(
     path: Path,
     name: str,
     *,
-    ignored: IgnoreRules | None = None,
+    ignored: PathFilter | None = None,
     max_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     for_image: bool = False,
@@ -63,15 +62,23 @@ def upload_path(
     return scanned
 
 
-def upload_or_fetch_folder(session: SiteSession, folder: Path | str) -> tuple[str, int]:
-    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
+def prepare_upload(
+    session: SiteSession, folder: Path | str, options: UploadOptions
+) -> SelectedUpload | RepositoryUpload:
+    """Select the files of a folder. Those of a repository, whose address is a text, are selected by the site."""
     if isinstance(folder, str):
-        fetched = fetch_repository_on_site(session, folder)
+        return RepositoryUpload(folder, options.include)
+    return select_upload(session, folder, options)
+
+
+def upload_or_fetch_folder(
+    session: SiteSession, upload: SelectedUpload | RepositoryUpload
+) -> tuple[str, int]:
+    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
+    if isinstance(upload, RepositoryUpload):
+        fetched = fetch_repository_on_site(session, upload.address, include=upload.include)
         return fetched.digest, fetched.size
-    ignored = IgnoreRules.for_upload(make_ignore_file_reader(folder))
-    warn_about_unreadable_dockerignore(session.output, folder, ignored)
-    warn_about_private_files(session.output, folder, f"the folder {folder}", ignored)
-    scanned = upload_path(session, folder, str(folder), ignored=ignored, dated=True)
+    scanned = upload_path(session, upload.folder, str(upload.folder), ignored=upload.selection, dated=True)
     return scanned.digest, scanned.bundle.size
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,25 +13,30 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE, FOLDER, format_mtime
-from deployments.spec.formats.ignore import IgnoreRules
+from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns
 from deployments.spec.formats.repository import is_repository_address
-from dmsweb.client.files.ignore import make_ignore_file_reader, warn_about_unreadable_dockerignore
-from dmsweb.client.files.private_files import find_private_paths, warn_about_private_paths
+from deployments.spec.formats.selection.credentials import is_credential_path
+from deployments.spec.formats.selection.model import Omission, Purpose, Selection
+from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.ignore import read_ignore_file
 from dmsweb.client.files.repository import fetch_repository_on_site
 from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.files.selection.complete import select_build_context, select_mounted_folder
+from dmsweb.client.files.selection.named_paths import resolve_included_path
+from dmsweb.client.files.selection.report import describe_omissions
+from dmsweb.client.files.selection.upload import UploadOptions, require_within_limits, select_upload_files
 from dmsweb.client.files.upload import upload_path
 from dmsweb.client.session import SiteSession
-
-MIB = 1 << 20
+from dmsweb.home import Home
 
 
 @dataclass(frozen=True, slots=True)
 class PackedUpload:
-    """A file or folder that has been read: as the caller calls it, with its digest and what stays behind."""
+    """A file or folder that has been read: as the caller calls it, with its digest and what travels of a folder."""
 
     name: str
     digest: str
-    ignored: IgnoreRules | None
+    selection: Selection | None
     for_image: bool
     owned: bool = False
 
@@ -37,16 +44,19 @@ class PackedUpload:
 class Uploads:
     """Implements the translator's `Beside` for a folder. With `packs` false, nothing can be uploaded.
 
-    `site` fetches the repositories that are named in place of folders.
+    `site` fetches the repositories that are named in place of folders. `include` has the values of `--include`.
     """
 
-    def __init__(self, *, packs: bool = True, site: SiteSession | None = None) -> None:
+    def __init__(
+        self, *, packs: bool = True, site: SiteSession | None = None, include: Sequence[str] = ()
+    ) -> None:
         self.folder = Path()
         self.site = site
-        self._repositories: dict[tuple[str, str | None], str] = {}
+        self._repositories: dict[tuple[str, Purpose, str], str] = {}
         self.packs = packs
-        self._found: dict[tuple[Path, bool, str | None], PackedUpload] = {}
-        self._warned: set[tuple[Path, bool, tuple[str, ...]]] = set()
+        self._include = include
+        self._found: dict[tuple[Path, Purpose, str], PackedUpload] = {}
+        self._reported: set[str] = set()
 
     def detect_kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
@@ -70,75 +80,32 @@ class Uploads:
         """Return the time of an existing file; empty if nothing travels, because the text is then for keeping."""
         return format_mtime(self._join_path(name).stat().st_mtime_ns) if self.packs else ""
 
-    def announce(self, name: str, ignored: IgnoreRules | None = None) -> None:
-        """Warn once of the private files in a folder that is about to travel."""
-        if self.site is None:
-            return
-        folder = self._join_path(name)
-        # Each Dockerfile may have its own ignore file, so two builds of one folder may send different files.
-        private_paths = find_private_paths(folder, ignored)
-        key = (folder.resolve(), ignored is None, private_paths)
-        if key not in self._warned:
-            self._warned.add(key)
-            if ignored is not None:
-                warn_about_unreadable_dockerignore(self.site.output, folder, ignored)
-            warn_about_private_paths(self.site.output, folder, f"the folder {name}", private_paths, ignored)
-
-    def pack_path(self, name: str, *, ignoring: bool = False, dockerfile: str | None = None) -> str:
-        """Return the digest of a file or folder, empty if it cannot travel. Raise Refusal if it is too large.
-
-        With `ignoring`, what the folder's ignore files name stays behind. With a `dockerfile`, the folder is for a
-        build. Its files have no times then, so that a changed time alone builds nothing again.
-        """
-        if not self.packs:
-            return ""
-        if is_repository_address(name) and self.site is not None:
-            if (name, dockerfile) not in self._repositories:
-                self._repositories[name, dockerfile] = fetch_repository_on_site(
-                    self.site, name, dockerfile
-                ).digest
-            return self._repositories[name, dockerfile]
-        key = (self._join_path(name).resolve(), ignoring, dockerfile)
-        if key not in self._found:
-            path, read, ignored = key[0], make_ignore_file_reader(key[0]), None
-            for_image = dockerfile is not None
-            # Docker shows the owners of what it mounts only on Linux. Elsewhere every user of a container has access.
-            owned = not ignoring and sys.platform == "linux"
-            if not ignoring:
-                _require_within_size_limit(path, name)
-            try:
-                if ignoring:
-                    ignored = (
-                        IgnoreRules.for_upload(read)
-                        if dockerfile is None
-                        else IgnoreRules.for_build(read, dockerfile)
-                    )
-                self.announce(name, ignored)
-                digest = scan_into_bundle(
-                    path, ignored=ignored, dated=not for_image, owned=owned, for_image=for_image
-                ).digest
-            except Refusal as refusal:
-                hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
-                raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
-            self._found[key] = PackedUpload(name, digest, ignored, for_image, owned)
-        return self._found[key].digest
+    def pack_path(self, name: str) -> str:
+        """Return the digest of a file or folder that a compose file mounts; empty if it cannot travel."""
+        return self._pack(name, Purpose.COPY)
 
     def pack_if_exists(self, name: str) -> str:
         """Return the digest of a file or folder that an ensemble names; empty if there is none."""
-        return self.pack_path(name, ignoring=True) if self.detect_kind(name) else ""
+        return self._pack(name, Purpose.UPLOAD) if self.detect_kind(name) else ""
 
     def pack_build_context(self, name: str, dockerfile: str) -> str:
-        """Return the digest of a folder from which an image is built."""
-        return self.pack_path(name, ignoring=True, dockerfile=dockerfile)
+        """Return the digest of a folder from which an image is built.
+
+        Its files have no times, so that a changed time alone builds nothing again.
+        """
+        return self._pack(name, Purpose.BUILD, dockerfile)
 
     def upload(self, session: SiteSession) -> None:
         """Upload everything that was packed, and name what had to be left out."""
+        for text in () if self._repositories else self._include:
+            if resolve_included_path(text, self.folder) is None:
+                raise InvalidArgument(f"--include {shlex.quote(text)}: there is no such file or folder")
         for (path, _, _), packed in self._found.items():
             scanned = upload_path(
                 session,
                 path,
                 packed.name,
-                ignored=packed.ignored,
+                ignored=packed.selection,
                 dated=not packed.for_image,
                 owned=packed.owned,
                 for_image=packed.for_image,
@@ -147,24 +114,90 @@ class Uploads:
                 detail = f"{packed.name} changed while it was read"
                 raise Refusal("file_changed", detail, hint="try again when nothing writes to it")
 
+    def _pack(self, name: str, purpose: Purpose, dockerfile: str = "") -> str:
+        """Raise Refusal if it is too large, or would lack a credential."""
+        if not self.packs:
+            return ""
+        if is_repository_address(name) and self.site is not None:
+            return self._fetch_repository(self.site, name, purpose, dockerfile)
+        path = self._join_path(name).resolve()
+        if (path, purpose, dockerfile) not in self._found:
+            for_image = purpose is Purpose.BUILD
+            # Docker shows the owners of what it mounts only on Linux. Elsewhere every user of a container has access.
+            owned = purpose is Purpose.COPY and sys.platform == "linux"
+            try:
+                selection = self._select_files(path, purpose, dockerfile)
+                digest = scan_into_bundle(
+                    path, ignored=selection, dated=not for_image, owned=owned, for_image=for_image
+                ).digest
+            except Refusal as refusal:
+                hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
+                raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
+            self._found[path, purpose, dockerfile] = PackedUpload(name, digest, selection, for_image, owned)
+        return self._found[path, purpose, dockerfile].digest
+
+    def _fetch_repository(self, site: SiteSession, address: str, purpose: Purpose, dockerfile: str) -> str:
+        key = (address, purpose, dockerfile)
+        if key not in self._repositories:
+            if purpose is Purpose.BUILD:
+                fetched = fetch_repository_on_site(site, address, dockerfile=dockerfile)
+            else:
+                fetched = fetch_repository_on_site(site, address, include=self._include)
+            self._repositories[key] = fetched.digest
+        return self._repositories[key]
+
+    def _select_files(self, path: Path, purpose: Purpose, dockerfile: str) -> Selection | None:
+        """Return what travels of a folder. A single file has been named, so it always travels."""
+        if not path.is_dir():
+            size = path.stat().st_size if path.is_file() else 0
+            _require_size_within_limit(Selection({path.name: size}), purpose)
+            return None
+        included = self._list_included_paths(path)
+        if purpose is Purpose.UPLOAD:
+            home = self.site.home if self.site else Home.from_environment()
+            selection = select_upload_files(home, path, UploadOptions(required=sorted(included)))
+        elif purpose is Purpose.BUILD:
+            selection = select_build_context(path, dockerfile, included)
+        else:
+            selection = select_mounted_folder(path, included)
+        _require_size_within_limit(selection, purpose)
+        # The ignored files of a build are no news, because Docker leaves them out, too.
+        self._report(
+            path, selection.withheld_credentials if purpose is Purpose.BUILD else selection.omissions
+        )
+        return selection
+
+    def _list_included_paths(self, folder: Path) -> set[str]:
+        """Return the paths in a folder that `--include` names, or an exception in the project's `.dmsignore`."""
+        places = [place for text in self._include if (place := resolve_included_path(text, self.folder))]
+        if any(place in folder.parents for place in places):
+            return {""}
+        if (content := read_ignore_file(self.folder / DMSIGNORE)) and self.folder.resolve() in folder.parents:
+            exceptions = IgnorePatterns(content, DMSIGNORE).literal_exceptions
+            places += [
+                self.folder.resolve() / path
+                for path in exceptions
+                if is_credential_path(path) or (self.folder / path).is_file()
+            ]
+        return {"/".join(place.relative_to(folder).parts) for place in places if place.is_relative_to(folder)}
+
+    def _report(self, folder: Path, omissions: Sequence[Omission]) -> None:
+        if self.site and (line := describe_omissions(folder, omissions)):
+            line = f"{os.path.relpath(folder)}: {line}"
+            if line not in self._reported:  # several services may build the same folder
+                self._reported.add(line)
+                self.site.output.log(line)
+
     def _join_path(self, name: str) -> Path:
         return self.folder / Path(name).expanduser()
 
 
-def _require_within_size_limit(path: Path, name: str) -> None:
-    """Raise Refusal if a file or folder is too large to travel with a compose file."""
-    max_bytes, size, count = NUMBERS.files_beside_max_bytes, 0, 0
-    if path.is_file():
-        size, count = path.stat().st_size, 1
-    for folder, _, files in os.walk(path):
-        for file in files:
-            size += (Path(folder) / file).lstat().st_size
-            count += 1
-    if size > max_bytes or count > NUMBERS.files_max_count:
-        raise Refusal(
-            "files_too_large",
-            f"{name} has {size // MIB} MiB in {count} files; {max_bytes // MIB} MiB in {NUMBERS.files_max_count} files "
-            "can travel with a compose file",
-            hint=f"{DMS} volumes sync FOLDER NAME brings it into a volume, which you mount in its place; "
-            "DMS_FILES_BESIDE_MAX_BYTES changes the limit",
+def _require_size_within_limit(selection: Selection, purpose: Purpose) -> None:
+    if purpose is Purpose.COPY:
+        hint = (
+            f"{DMS} volumes sync FOLDER NAME brings it into a volume, which you mount in its place; "
+            "DMS_FILES_BESIDE_MAX_BYTES changes the limit"
         )
+        require_within_limits(selection, "it", max_bytes=NUMBERS.files_beside_max_bytes, hint=hint)
+    else:
+        require_within_limits(selection, "it")

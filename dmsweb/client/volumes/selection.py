@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.ignore import make_ignore_file_reader
+from dmsweb.client.files.ignore import read_ignore_file
+from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
+from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.reporting import Reporter
 from workers.storage.browse.tree import LINKS_MAX, format_file_name
 from workers.storage.transfer.exclusions import Exclusions
@@ -16,24 +19,44 @@ from workers.storage.transfer.listing import VolumeEntry
 
 
 def read_exclusions(
-    output: Reporter, folder: Path, patterns: Sequence[str], *, uploads: bool, delete: bool, no_ignore: bool
+    output: Reporter,
+    folder: Path,
+    patterns: Sequence[str],
+    *,
+    uploads: bool,
+    delete: bool,
+    no_ignore: bool,
+    include: Sequence[str] = (),
 ) -> Exclusions:
-    """Combine `--exclude` with the folder's `.dmsignore`.
+    """Combine `--exclude` and `--include` with the folder's `.dmsignore`. Raises Refusal for withheld credentials.
 
-    A download brings what that file names, but never deletes it: those files exist only on this computer.
+    A download brings what an upload leaves out, but never deletes it: those files exist only on this computer.
     """
-    options = [_parse_exclude(pattern) for pattern in patterns]
-    ignore_file = []
-    if (
-        (uploads or delete)
-        and not no_ignore
-        and (content := make_ignore_file_reader(folder)(DMSIGNORE)) is not None
-    ):
-        ignore_file.append(IgnorePatterns(content, DMSIGNORE))
+    if include and not uploads:
+        raise InvalidArgument("--include is for the way into a volume")
+    excluded = IgnoreRules([_parse_exclude(pattern) for pattern in patterns])
+    if not (uploads or delete):
+        return Exclusions(skipped=excluded, protected=excluded)
+    files = list(excluded.files)
+    if not no_ignore and (content := read_ignore_file(folder / DMSIGNORE)) is not None:
+        files.append(IgnorePatterns(content, DMSIGNORE))
         effect = "skipping" if uploads else "not deleting"
         output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")
-    both = IgnoreRules([*options, *ignore_file])
-    return Exclusions(skipped=both if uploads else IgnoreRules(options), protected=both)
+    included = require_included_paths(folder, include)
+    selection = scan_copied_folder(folder, included, excluded, uses_dmsignore=not no_ignore)
+    if not uploads:
+        files += [_match_only(credential.path) for credential in selection.withheld_credentials]
+        return Exclusions(skipped=excluded, protected=IgnoreRules(files))
+    require_no_withheld_credentials(folder, selection, remedy=f"add --exclude, or name them in {DMSIGNORE}")
+    ignored = IgnoreRules(files)
+    if included:
+        ignored = IgnoreRules(files, {path for path in selection.sent if ignored.matches(os.fsencode(path))})
+    return Exclusions(skipped=ignored, protected=ignored)
+
+
+def _match_only(path: str) -> IgnorePatterns:
+    pattern = re.sub(r"[][*?\\]", r"\\\g<0>", path).replace("\n", "?")
+    return IgnorePatterns(os.fsencode(f"/{pattern}"), "credentials")
 
 
 def _parse_exclude(pattern: str) -> IgnorePatterns:

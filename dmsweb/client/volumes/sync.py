@@ -14,7 +14,6 @@ from typing import Final, TypedDict
 from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.refusal import Refusal
 from dmsweb.client.files.file_operation import RemoteFileOperation
-from dmsweb.client.files.private_files import warn_about_private_files
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
@@ -33,7 +32,6 @@ class SyncEndpoints:
     """A folder of this computer, and `NAME[:/PATH]` of a volume."""
 
     folder: Path
-    folder_as_typed: str
     name: str
     path: str
     uploads: bool
@@ -68,6 +66,7 @@ def sync_volume(
     delete: bool = False,
     owner: tuple[int, int] | None = None,
     exclude: Sequence[str] = (),
+    include: Sequence[str] = (),
     no_ignore: bool = False,
     checksum: bool = False,
     dry_run: bool = False,
@@ -76,13 +75,10 @@ def sync_volume(
     """Run one pass, which goes on after a broken connection. Raises Refusal."""
     folder, uploads = endpoints.folder, endpoints.uploads
     exclusions = read_exclusions(
-        session.output, folder, exclude, uploads=uploads, delete=delete, no_ignore=no_ignore
+        session.output, folder, exclude, uploads=uploads, delete=delete, no_ignore=no_ignore, include=include
     )
     options = SyncOptions(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
     selector = build_volume_selector(endpoints.name, None, Node=node)
-    if uploads:
-        label = f"the folder {endpoints.folder_as_typed}"
-        warn_about_private_files(session.output, folder, label, exclusions.skipped)
     sent: list[int] = []
     changes: list[tuple[str, str]] = []
     try:

@@ -59,6 +59,8 @@ class UnpackOptions:
     bars_link: Callable[[bytes, int], str] = lambda to, depth: ""
     # Returns the name that an arrival gets; an empty one drops it.
     names: Callable[[StagedFile], str] = lambda arrival: arrival.name
+    # Hears the path of each new folder, and of each file that is new or has another size or time than the old one.
+    on_change: Callable[[str], None] | None = None
     # A folder of the archive takes the place of a link. Otherwise the link is a Fault.
     replaces_links: bool = False
     spares_disk: bool = False
@@ -190,6 +192,8 @@ class Unpacker:
                 self._leave_out(f"{format_file_name(arrival.path)} {reason}")
                 return
             if name := self._rules.names(arrival):
+                if self._rules.on_change and _would_change(arrival, name):
+                    self._rules.on_change("/".join([*steps[:-1], name]))
                 os.rename(arrival.new, name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
                 self.files += 1
                 left_over = info.islnk()  # a rename to another name of the same file does nothing
@@ -314,15 +318,16 @@ class Unpacker:
     def _open_folders(self, steps: Sequence[str]) -> int:
         """Open a folder below the first one, and make what is missing."""
         handle = os.dup(self._top)
-        for number, step in enumerate(steps, 1):
+        for number in range(1, len(steps) + 1):
             above = handle
             try:
-                handle = self._open_subfolder(above, step, is_in_archive=number == len(steps))
+                handle = self._open_subfolder(above, steps[:number], is_in_archive=number == len(steps))
             finally:
                 os.close(above)
         return handle
 
-    def _open_subfolder(self, above: int, name: str, *, is_in_archive: bool) -> int:
+    def _open_subfolder(self, above: int, steps: Sequence[str], *, is_in_archive: bool) -> int:
+        name = steps[-1]
         try:
             return os.open(name, FOLDER, dir_fd=above)
         except NotADirectoryError:
@@ -335,6 +340,8 @@ class Unpacker:
             self._count_entry()
         self._rules.space.take_entry(above, format_file_name(name))
         os.mkdir(name, 0o755, dir_fd=above)
+        if self._rules.on_change:
+            self._rules.on_change("/".join(steps))
         if self._is_root:
             status = os.fstat(above)
             os.chown(name, status.st_uid, status.st_gid, dir_fd=above, follow_symlinks=False)
@@ -370,6 +377,16 @@ def unpack_into_tree(
     finally:
         os.close(folder)
     return {"files": unpacker.files, "bytes": unpacker.bytes}
+
+
+def _would_change(arrival: StagedFile, name: str) -> bool:
+    new = os.lstat(arrival.new, dir_fd=arrival.folder)
+    try:
+        old = os.lstat(name, dir_fd=arrival.folder)
+    except FileNotFoundError:
+        return True
+    # Some archives have only whole seconds.
+    return (old.st_size, old.st_mtime_ns // NS) != (new.st_size, new.st_mtime_ns // NS)
 
 
 def _read_mtime_ns(info: tarfile.TarInfo) -> int:

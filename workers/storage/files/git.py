@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+import posixpath
 import re
 import subprocess
 import tempfile
@@ -34,6 +35,9 @@ from deployments.spec.formats.entries import (
     is_target,
 )
 from deployments.spec.formats.repository import Repository
+from deployments.spec.formats.selection.model import SelectionRequest
+from deployments.spec.formats.selection.select import select_files
+from deployments.storage.files.committed_folder import CommittedFolder
 from deployments.storage.files.services import load_build_ignore_rules
 from node.machine.rules.quantities import format_byte_size
 from workers.storage.files.bundle_builder import store_folder_bundle
@@ -245,10 +249,20 @@ def _store_commit(store: BundleStore, git: _Git, repository: Repository, commit:
                 entry.validate()
                 entries.append(entry)
             except InvalidBundleError as unfit:
-                if repository.dockerfile is not None and is_target(entry.to):
+                if is_target(entry.to):
                     outward.append(entry)
-                else:
+                if repository.dockerfile is None or not is_target(entry.to):
                     left_out.append(unfit.detail)
+    if repository.include is not None:
+        included = {posixpath.normpath(f"/{path}").lstrip("/") for path in repository.include}
+        selection = select_files(
+            CommittedFolder(store, [*entries, *outward]), SelectionRequest(included=included)
+        )
+        entries = [entry for entry in entries if not (entry.path_segments and selection.matches(entry.path))]
+        left_out += [
+            f"{omission.path} is a credential; --include sends it"
+            for omission in selection.withheld_credentials
+        ]
     bundle = store_folder_bundle(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
         ignored = load_build_ignore_rules(store, bundle.digest, repository.dockerfile)

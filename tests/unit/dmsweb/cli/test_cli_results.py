@@ -14,6 +14,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import print_result_hints
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.home import Home
 from tests.support.archives import TIME, make_archive
 
 
@@ -24,6 +25,7 @@ class Played:
 
     def __init__(self, *entries: str) -> None:
         self.client = self
+        self.home = Home(Path.cwd().parent / "home")
         self.data = make_archive(*entries).read()
 
     def open_transfer(self, path: str, *, params: dict[str, str]) -> io.BytesIO:

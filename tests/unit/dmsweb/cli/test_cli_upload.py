@@ -18,12 +18,13 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.ignore import IgnoreRules
+from deployments.spec.formats.selection.model import SelectionRequest
+from deployments.spec.formats.selection.select import select_files
 from dmsweb.cli.common.output import Output
 from dmsweb.client.files import upload as uploading
 from dmsweb.client.files.compose import translate_compose_files
-from dmsweb.client.files.ignore import make_ignore_file_reader
 from dmsweb.client.files.scan import TreeScanner, scan_into_bundle
+from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.uploads import Uploads
 from workers.storage.files.store import BundleStore
 
@@ -120,7 +121,7 @@ def test_ignored_files_are_not_uploaded(tmp_path: Path) -> None:
         (tmp_path / name).write_text(name)
     (tmp_path / ".dockerignore").write_text("*\n")
     (tmp_path / ".dmsignore").write_text("# comment\n\n**/*.pyc\n/cache/\n!cache/deep/keep\n.d*\n")
-    ignored = IgnoreRules.for_upload(make_ignore_file_reader(tmp_path))
+    ignored = select_files(LocalFolder(tmp_path), SelectionRequest())
     found = [
         os.fsdecode(entry.path) for entry in TreeScanner(tmp_path, lambda *_: None, ignored).iter_entries()
     ]
@@ -143,7 +144,7 @@ def test_a_folder_that_is_too_large_is_named_with_its_size(
     monkeypatch.setitem(NUMBERS.__dict__, "files_beside_max_bytes", 1 << 20)
     uploads = Uploads()
     uploads.folder = folder.parent
-    with pytest.raises(Refusal, match=r"\./top has 3 MiB in 301 files; 1 MiB") as refusal:
+    with pytest.raises(Refusal, match=r"\./top: it has 3\.01 MiB, and the limit is 1 MiB") as refusal:
         uploads.pack_path("./top")
     assert "volumes sync FOLDER NAME" in refusal.value.hint
 
@@ -187,23 +188,31 @@ def project(tmp_path: Path) -> Path:
         (tmp_path / "app" / name).write_text(name)
         os.utime(tmp_path / "app" / name, ns=(0, 1_700_000_000_250_000_000))
     (tmp_path / "app" / ".gitignore").write_text("out/\n")
+    (tmp_path / "app" / "Dockerfile").write_text("FROM x\nCOPY . .")
     return tmp_path
 
 
-def translated(project: Path, service: str) -> Any:
+def translated(project: Path, service: str, *include: str) -> Any:
     site: Any = Played(BundleStore(project / "store"))
     content = f"services: {{web: {{image: x, {service}}}}}".encode()
     return translate_compose_files(
-        ["compose.yaml"], project, content=content, uploads=Uploads(site=site)
+        ["compose.yaml"], project, content=content, uploads=Uploads(site=site, include=include)
     ).ensemble
 
 
 @pytest.mark.parametrize("service", ["build: ./app", "volumes: [./app:/app]", "volumes: ['./app:/app:ro']"])
-def test_private_files_are_named_before_they_are_sent(
-    project: Path, service: str, capfd: pytest.CaptureFixture[str]
-) -> None:
-    translated(project, service)
-    assert "the folder ./app is sent with .env, .venv/, api/.env.local, out/\n" in capfd.readouterr().err
+def test_build_or_mount_is_refused_until_its_credentials_are_included(project: Path, service: str) -> None:
+    with pytest.raises(Refusal, match=r"not sent unasked: \.env, api/\.env\.local"):
+        translated(project, service, "app/main.py")
+    assert translated(project, service, "app/.env", "app/api") == translated(project, service, "app")
+    (project / ".dmsignore").write_text("!app/.env\n!app/api/.env.local")
+    assert translated(project, service) == translated(project, service, "app")
+
+
+def test_compose_file_may_mount_a_credential_by_its_name(project: Path) -> None:
+    ensemble = translated(project, "volumes: ['./app/.env:/.env:ro']")
+    (file,) = ensemble.allocations["web"].workload.document()["files"]
+    assert file["bundle"] == scan_into_bundle(project / "app" / ".env", dated=True, owned=True).digest
 
 
 def test_ignored_private_files_cause_no_warning(project: Path, capfd: pytest.CaptureFixture[str]) -> None:

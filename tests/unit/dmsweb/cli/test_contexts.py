@@ -11,10 +11,10 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.formats.ignore import IgnorePatterns, IgnoreRules
+from deployments.spec.formats.ignore import IgnorePatterns
 from dmsweb.client.files.build_contexts import make_context_packer, substitute_context_digests
-from dmsweb.client.files.ignore import make_ignore_file_reader
 from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.files.selection.complete import select_build_context
 from dmsweb.client.files.uploads import Uploads
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
@@ -53,7 +53,8 @@ def test_build_folders_are_replaced_by_their_digests(tmp_path: Path) -> None:
 
 def test_dockerfile_is_uploaded_even_if_ignored(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("*\n")
-    ignored = IgnoreRules.for_build(make_ignore_file_reader(tmp_path), "docker/web")
+    written(tmp_path, dict.fromkeys(["secret", "docker/other", "docker/web"], ""))
+    ignored = select_build_context(tmp_path, "docker/web", set())
     paths = (b"secret", b"docker/other", b"docker/web")
     assert [ignored.matches(path) for path in paths] == [True, True, False]
     assert not ignored.matches_all(b"docker")
@@ -82,7 +83,7 @@ def test_build_context_excludes_what_docker_would_ignore(
         tmp_path / "top", {"Dockerfile": "FROM x", "tls/server.key": "private", "data/a": "", **files}
     )
     store = BundleStore(tmp_path / "store")
-    ignored = IgnoreRules.for_build(make_ignore_file_reader(top), "Dockerfile") if by_command_line else None
+    ignored = select_build_context(top, "Dockerfile", set()) if by_command_line else None
     digest = scan_into_bundle(top, lambda _, data: store.add(data), ignored=ignored).digest
     assert by_command_line == (store.file(digest, "tls/server.key", 100) is None)
     folder = BundleBuildContext(store, digest, lambda: None, refetchable=False)

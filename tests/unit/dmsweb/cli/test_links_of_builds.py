@@ -16,9 +16,8 @@ from deployments.spec.formats.entries import (
     InvalidBundleError,
     include_external_links,
 )
-from deployments.spec.formats.ignore import IgnoreRules
-from dmsweb.client.files.ignore import make_ignore_file_reader
 from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.files.selection.complete import select_build_context
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
@@ -31,7 +30,7 @@ def test_external_symlink_is_included_only_in_build_contexts(tmp_path: Path) -> 
     (top / "ignored").symlink_to("/etc")
     (top / ".dockerignore").write_text("ignored\n.dockerignore\n")
     assert len(scan_into_bundle(top).left_out) == 2
-    ignored = IgnoreRules.for_build(make_ignore_file_reader(top), "")
+    ignored = select_build_context(top, "", set())
     found = scan_into_bundle(top, lambda _, data: store.add(data), ignored=ignored, for_image=True)
     assert not found.left_out
     store.commit_bundle(found.digest)

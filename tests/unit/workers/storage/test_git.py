@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.repository import Repository, is_repository_address
+from tests.support.folders import write_files
 from tests.support.git_server import run_git, serve_repositories
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
@@ -91,6 +93,22 @@ def test_url_fragment_selects_a_tag_or_folder(address: str, tmp_path: Path) -> N
     }
     found = fetch_git_commit(store, Repository.parse(f"{address}#main:src/"))
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh", "ä b.txt"}
+
+
+def test_upload_of_a_repository_leaves_out_credentials_and_ignored_files(tmp_path: Path) -> None:
+    store, folder = BundleStore(tmp_path / "store"), tmp_path / "git" / "lab"
+    write_files(folder, {".env": "", "a.key": "PRIVATE KEY-----", ".dmsignore": "notes", "notes": ""})
+    write_files(folder, {".gitignore": "*.csv", "labels.csv": ""})
+    run_git(folder, "init", "-q")
+    run_git(folder, "add", "-f", ".")
+    run_git(folder, "commit", "-qm", "Begin")
+    with serve_repositories(folder.parent) as url:
+        repository = replace(Repository.parse(f"{url}/lab/.git"), include=("./.env",))
+        fetched = fetch_git_commit(store, repository)
+    assert set(names(store, fetched.bundle.digest)) == {".", ".env", ".dmsignore", ".gitignore", "labels.csv"}
+    assert fetched.left_out == ("a.key is a credential; --include sends it",)
+    # A hook fetches the next commit in the same way.
+    assert Bundle.parse(store.read(fetched.bundle.digest)).origin == repository
 
 
 def test_build_repository_omits_ignored_files(address: str, tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Array, Deployment, Secret
 from deployments.rules import states
+from deployments.storage.secret.numbered import KEPT_COUNT
 from deployments.storage.secret.rules.registries import format_login_secret_name, parse_image_registry
 from deployments.storage.secret.services import (
     find_last_attempt_secrets,
@@ -47,6 +48,17 @@ def test_secret_value_is_used_but_never_returned(place: SecretSite) -> None:
     assert "secret/set" in str(list(AuditEntry.objects.values_list("path", flat=True)))
     assert VALUE not in said + audited + repr(load_secret_values)
     assert "KEY" in audited
+
+
+def test_numbered_secret_never_changes_a_value_that_other_work_uses(place: SecretSite) -> None:
+    def store(value: str) -> str:
+        return place.ask(place.alice, "secret/set", Name="run.KEY", Secret=value, Numbered=True)["Name"]
+
+    assert [store(value) for value in ("first", "second", "first")] == ["run.KEY.1", "run.KEY.2", "run.KEY.1"]
+    place.deploy(place.alice, "run.KEY.1")
+    newest = {store(f"value {number}") for number in range(KEPT_COUNT)}
+    assert set(Secret.objects.values_list("name", flat=True)) == {"run.KEY.1", *newest}
+    assert load_secret_values(place.alice, ["run.KEY.1"])["run.KEY.1"].data == b"first"
 
 
 def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place: SecretSite) -> None:

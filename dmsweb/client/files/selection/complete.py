@@ -1,0 +1,76 @@
+"""Selects the files of a build, a bind mount or a copy. They may need credentials, so none is left out unasked."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence, Set
+from pathlib import Path
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnoreRules
+from deployments.spec.formats.selection.credentials import is_credential_path
+from deployments.spec.formats.selection.model import Omission, Purpose, Selection, SelectionRequest
+from deployments.spec.formats.selection.select import select_files
+from dmsweb.client.files.selection.local_folder import LocalFolder
+from dmsweb.client.files.selection.report import NAMED_MAX, format_include_options, format_omission
+
+
+def select_build_context(folder: Path, dockerfile: str, included: Set[str]) -> Selection:
+    """Return what travels for a build. Raises Refusal if the Dockerfile would copy a credential that does not."""
+    request = SelectionRequest(purpose=Purpose.BUILD, included=included, dockerfile=dockerfile)
+    selection = select_files(LocalFolder(folder), request)
+    credentials = selection.withheld_credentials
+    if credentials and dockerfile:  # an inline one may copy anything
+        from dmsweb.client.files.selection.dockerfile import filter_copied  # it loads the builder's parser
+
+        credentials = filter_copied(folder / dockerfile, credentials)
+    own_file = folder / f"{dockerfile}{DOCKERIGNORE}"
+    ignore_file = own_file if own_file.is_file() else folder / DOCKERIGNORE
+    _refuse_credentials(folder, credentials, "the build would copy", f"name them in {ignore_file}")
+    return selection
+
+
+def select_mounted_folder(folder: Path, included: Set[str]) -> Selection:
+    """Return what travels for a bind mount. Raises Refusal if the folder has a credential that does not."""
+    request = SelectionRequest(purpose=Purpose.COPY, included=_include_named_credential(folder, included))
+    selection = select_files(LocalFolder(folder), request)
+    remedy = f"name them in {folder / DMSIGNORE}"
+    _refuse_credentials(folder, selection.withheld_credentials, "the mounted folder has", remedy)
+    return selection
+
+
+def scan_copied_folder(
+    folder: Path, included: Set[str], excluded: IgnoreRules, *, uses_dmsignore: bool
+) -> Selection:
+    """Return what a copy or a sync takes. They have no limits, and report themselves what they cannot read."""
+    request = SelectionRequest(
+        purpose=Purpose.COPY,
+        included=_include_named_credential(folder, included),
+        excluded=excluded,
+        uses_dmsignore=uses_dmsignore,
+    )
+    return select_files(LocalFolder(folder, skips_unreadable=True), request, max_count=sys.maxsize)
+
+
+def require_no_withheld_credentials(folder: Path, selection: Selection, *, remedy: str) -> None:
+    """Raise Refusal if a copy would lack a credential. `remedy` says how to do without it."""
+    _refuse_credentials(folder, selection.withheld_credentials, f"the folder {folder} has", remedy)
+
+
+def _include_named_credential(folder: Path, included: Set[str]) -> Set[str]:
+    """Whoever names a folder such as `.ssh` means the keys in it."""
+    return {""} if is_credential_path(str(folder.resolve())) else included
+
+
+def _refuse_credentials(folder: Path, credentials: Sequence[Omission], subject: str, remedy: str) -> None:
+    if not credentials:
+        return
+    names = ", ".join(map(format_omission, credentials[:NAMED_MAX]))
+    paths = [credential.path for credential in credentials]
+    if len(paths) > NAMED_MAX:
+        names, paths = f"{names} and {len(paths) - NAMED_MAX} more", [""]
+    raise Refusal(
+        "credentials_withheld",
+        f"{subject} credentials, which are not sent unasked: {names}",
+        hint=f"to send them, add {format_include_options(folder, paths)}; to do without them, {remedy}",
+    )

@@ -1,0 +1,89 @@
+"""Finds the paths of a folder that `--include` and the arguments of a command name."""
+
+from __future__ import annotations
+
+import glob
+import os
+import posixpath
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+
+from dmsweb.client.errors import InvalidArgument
+
+
+def resolve_included_path(text: str, folder: Path) -> Path | None:
+    """Return the place that `--include` names, from the working directory or else from `folder`; None if none."""
+    return next(_iter_existing_places(text, folder), None)
+
+
+def require_included_paths(folder: Path, texts: Iterable[str]) -> set[str]:
+    """Return the paths in `folder` that `--include` names. Raises InvalidArgument if one is not there."""
+    top, paths = folder.resolve(), set()
+    for text in texts:
+        places = (place for place in _iter_existing_places(text, folder) if place.is_relative_to(top))
+        if (place := next(places, None)) is None:
+            raise InvalidArgument(f"--include {shlex.quote(text)}: the folder {folder} has no such path")
+        paths.add("/".join(place.relative_to(top).parts))
+    return paths
+
+
+def _iter_existing_places(text: str, folder: Path) -> Iterator[Path]:
+    path = os.path.expanduser(text)  # noqa: PTH111 - it never raises
+    for place in (Path.cwd() / path, folder.absolute() / path):
+        if text and os.path.lexists(place):
+            # The last name may be a link, which is then meant itself.
+            yield Path(os.path.normpath(place.parent.resolve() / place.name))
+            yield Path(os.path.realpath(place))
+
+
+def find_argument_paths(folder: Path, command: Sequence[str], *, mount: str, workdir: str) -> set[str]:
+    """Return the existing paths that a command names. It finds `folder` at `mount`, and starts in `workdir`.
+
+    The working directory and the folders above it are no such paths: `ls .` asks for no ignored file.
+    """
+    start = posixpath.normpath(posixpath.join(mount, workdir))
+    paths: set[str] = set()
+    for word in set(_iter_possible_paths(command)):
+        place = posixpath.normpath(posixpath.join(start, word))
+        if "\0" in word or not place.startswith(f"{mount}/") or f"{start}/".startswith(f"{place}/"):
+            continue
+        path = place.removeprefix(f"{mount}/")
+        if os.path.lexists(folder / path):
+            paths.add(path)
+        elif "*" in path and "/" in word and "*" not in word.partition("/")[0]:  # such as data/*.csv
+            paths.update(glob.glob(path, root_dir=folder))  # noqa: PTH207 - as in a shell, without hidden files
+    return paths
+
+
+def add_link_targets(folder: Path, paths: Collection[str]) -> set[str]:
+    """Return the paths, and the places in `folder` to which their links lead, as `latest` does to a checkpoint."""
+    top, named = folder.resolve(), set(paths)
+    named |= {
+        above.as_posix() for path in named for above in Path(path).parents if (top / above).is_symlink()
+    }
+    targets = [Path(os.path.realpath(top / path)) for path in paths]
+    return named | {target.relative_to(top).as_posix() for target in targets if top in target.parents}
+
+
+def split_shell_words(command: Sequence[str]) -> list[str]:
+    """Return the words of a command, with those of the shell scripts among its arguments."""
+    words = list(command)
+    for argument in command:
+        lexer = shlex.shlex(argument, posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        with suppress(ValueError):  # an unclosed quote: it is no shell script
+            words += lexer
+    return words
+
+
+def _iter_possible_paths(words: Sequence[str]) -> Iterator[str]:
+    """Yield the words, the values of options, and the files of `python -m`."""
+    for word in words:
+        yield from (word, word.partition("=")[2])
+    for option, value in pairwise(words):
+        if option == "-m":
+            module = value.replace(".", "/")
+            yield from (f"{module}.py", f"{module}/__main__.py")

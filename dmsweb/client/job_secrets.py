@@ -1,0 +1,93 @@
+"""`run --secret NAME`: gives a job a variable of this computer as a secret."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.problems import ProblemReport
+from deployments.spec.ensemble.text.source import decode_source, read_source_file
+from deployments.spec.formats.compose_names import DOTENV
+from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
+from dmsweb.client.errors import InvalidArgument, SiteRefusal
+from dmsweb.client.session import SiteSession
+from dmsweb.client.single_task import SingleTask
+from node.machine.rules.executors import get_abilities
+
+_VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,79}")
+
+
+def read_secret_values(names: Iterable[str], project: Path | str | None) -> dict[str, str]:
+    """Return each value from the environment, or else from the `.env` in `project`. Raises InvalidArgument.
+
+    Without a project on this computer, the `.env` is that of the working directory.
+    """
+    dotenv = (project if isinstance(project, Path) else Path()) / DOTENV
+    values = {}
+    for name in names:
+        if not _VARIABLE_NAME.fullmatch(name):  # it is not repeated, because it may be the value
+            raise InvalidArgument(
+                "--secret takes only the name of a variable, such as HF_TOKEN; export its value, or put it into .env"
+            )
+        values[name] = os.environ.get(name) or _read_dotenv_value(dotenv, name)
+        if not values[name]:
+            raise InvalidArgument(
+                f"--secret {name}: it has no value in your shell or in {dotenv}; "
+                f"for a secret that the site has, write -e '{name}=${{secret:{name}}}'"
+            )
+    return values
+
+
+def _read_dotenv_value(path: Path, name: str) -> str:
+    if not path.is_file():  # a folder of this name is a virtual environment
+        return ""
+    report, unset = ProblemReport(), set[str]()
+    try:
+        data = read_source_file(path, report, max_bytes=NUMBERS.ensemble_max_bytes)
+        text = None if data is None else decode_source(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
+        if text is None:
+            raise InvalidArgument(f"--secret {name}: {path}: {report.errors[0].message}")
+        value = read_dotenv(text, os.environ, unset).get(name, "")
+        # In `pa$sword`, an unset variable would silently shorten the value. Those of other lines do no harm.
+        if value != read_dotenv(text, {**os.environ, **dict.fromkeys(unset - {name}, "?")}).get(name, ""):
+            raise InvalidArgument(
+                f"--secret {name}: its value in {path} has a $ that names no variable; put it in single quotes"
+            )
+    except OSError as error:
+        raise InvalidArgument(f"--secret {name}: {path}: {error.strerror}") from None
+    except DotenvSyntaxError as error:  # its text may quote a value
+        raise InvalidArgument(f"--secret {name}: line {error.line} of {path} is not NAME=VALUE") from None
+    return value
+
+
+def add_secrets(session: SiteSession, task: SingleTask, values: Mapping[str, str]) -> SingleTask:
+    """Store the values on the site, and return the task with a variable for each. No other work sees a change."""
+    if values and not get_abilities(task.executor).uses_container_images:
+        raise InvalidArgument("--secret needs a container: a sandbox gets no secrets")
+    references = [
+        f"{name}=${{secret:{_store_value(session, name, value)}}}" for name, value in values.items()
+    ]
+    # `--env-file .env` has the same variable as plain text.
+    others = [variable for variable in task.environment if variable.partition("=")[0] not in values]
+    return replace(task, environment=[*others, *references])
+
+
+def _store_value(session: SiteSession, name: str, value: str) -> str:
+    """Return the name under which the site has the value."""
+    encoded = base64.b64encode(os.fsencode(value)).decode()
+    request = {"Name": f"run.{name}", "SecretBase64": encoded, "Numbered": True}
+    try:
+        return session.call("/dms/node/deployment/secret/set", request)["Name"]
+    except SiteRefusal as refusal:
+        if not refusal.rejects_unknown_field("Numbered"):
+            raise
+        hint = f"upgrade the site, or use {DMS} secrets set {name} and -e '{name}=${{secret:{name}}}'"
+        raise Refusal(refusal.code, "--secret needs a site of release 0.7", hint=hint) from None
