@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Final
 
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# What no installation of Linux lacks: a shell, coreutils, the C library's tools, and parts of util-linux.
+# Every installation of Linux has a shell, coreutils, the C library's tools, and parts of util-linux.
 LINUX: Final = """
-    awk base64 basename bash cat chmod chown cmp cp cut date dd df diff dirname du echo env expr false find flock
-    grep gzip head id kill ldconfig ldd ln ls md5sum mkdir mkfifo mktemp mount mv nice nohup nproc nsenter od printenv
-    printf prlimit pwd readlink realpath rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat stty sync tail
-    tar tee test timeout touch tr true truncate tty umount uname uniq unshare wc whoami xargs yes
+    awk base64 basename bash cat chmod chown cmp cp cut date dd df diff dirname du echo env expr false find flock grep
+    gzip head id kill ldconfig ldd ln ls md5sum mkdir mkfifo mktemp mount mv nice nohup nproc nsenter od pivot_root
+    printenv printf prlimit pwd readlink realpath rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat stty
+    sync tail tar tee test timeout touch tr true truncate tty umount uname uniq unshare wc whoami xargs yes
 """
 PYTHON_AND_DOCKER: Final = "python[0-9.]* dockerd? containerd runc ip6?tables"
 FOR_LENDERS: Final = "ip nft"
