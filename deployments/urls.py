@@ -14,7 +14,7 @@ from deployments.pages.change import views as change_views
 from deployments.pages.change.move_view import deployment_move
 from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
-from deployments.pages.form.ignored_paths import match_ignored_paths
+from deployments.pages.form.folder_selection import select_folder_files
 from deployments.pages.tabs import hook, network
 from deployments.pages.tabs import views as tabs
 from deployments.pages.tabs.addresses import make_id_route, make_name_route
@@ -42,7 +42,7 @@ urlpatterns = [
     path("new/", form_views.deployment_new, name="deployment-new"),
     path("check/", form_views.deployment_check, name="deployment-check"),
     path("new/summary/", form_views.deployment_summary, name="deployment-summary"),
-    path("new/ignored/", match_ignored_paths, name="deployment-ignored-paths"),
+    path("new/selection/", select_folder_files, name="folder-selection"),
     path("new/apps/", gallery.gallery, name="template-gallery"),
     path("new/apps/<str:catalogue>/<str:name>", gallery.logo, name="template-logo"),
     path("templates/", template_add, name="template-add"),

@@ -190,6 +190,8 @@ class Numbers(BidNumbers):
     files_answer_s: float = 30.0  # for one of them
     uploads_at_once: int = 128  # requests with parts; each may hold 8 MiB
     git_fetches_at_once: int = 4  # each holds a thread of the web server
+    folder_checks_at_once: int = 4  # of folders that people have chosen in a browser
+    folder_check_s: float = 30.0
     hook_calls_burst: int = 30  # of one hook; then one in `hook_call_s`
     hook_call_s: float = 2.0
     hook_request_max_bytes: int = 25 * (1 << 20)  # GitHub and GitLab send no more

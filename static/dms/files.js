@@ -142,17 +142,37 @@ async function send(entries) {
   if (told.error) throw new Error(told.error.detail);
 }
 
+// Returns the entries to send; none if the person cancels. Whoever picks a single file means it, even a credential.
+async function selectInFolders(gathered) {
+  const { selectEntries } = await import(document.getElementById("private-dialog").dataset.script);
+  const byTop = new Map();
+  for (const entry of gathered) {
+    const [top, ...steps] = entry.path.split("/");
+    if (!byTop.has(top)) byTop.set(top, []);
+    byTop.get(top).push({ ...entry, steps });
+  }
+  const selections = [];
+  for (const inside of byTop.values()) {
+    const hasContent = inside.some(({ steps }) => steps.length);
+    const selection = hasContent ? await selectEntries(inside, { isUpload: false }) : { sent: inside };
+    if (!selection) return { entries: [] };
+    selections.push(selection);
+  }
+  return {
+    entries: selections.flatMap(({ sent }) => sent),
+    notes: selections.filter(({ note }) => note).map(({ note }) => `; ${note}`),
+  };
+}
+
 async function upload(gather) {
   if (busy) return;
   busy = true;
   try {
-    const { agreed } = await import(document.getElementById("private-dialog").dataset.script);
-    // Whoever picks such a file by itself means it.
-    const entries = await agreed(await gather(), ({ path }) => path.split("/").slice(1));
+    const { entries, notes } = await selectInFolders(await gather());
     if (!entries.length) return;
     show("Uploading", 0);
     await send(entries);
-    sessionStorage.setItem("dms-said", `${entries.length === 1 ? `${entries[0].path} is` : `${entries.length} files and folders are`} uploaded.`);
+    sessionStorage.setItem("dms-said", `${entries.length === 1 ? `${entries[0].path} is` : `${entries.length} files and folders are`} uploaded${notes.join("")}.`);
     busy = false;
     window.location.reload();
   } catch (error) {

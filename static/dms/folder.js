@@ -161,16 +161,14 @@ function take(digest, name, done) {
 const countFiles = (entries) => entries.filter((entry) => entry.file).length;
 
 async function uploadFolder(name, entries) {
-  const { applyIgnoreFile } = await import(zone.dataset.ignoreScript);
-  const { agreed } = await import(document.getElementById("private-dialog").dataset.script);
-  const { kept, ignoreName } = await applyIgnoreFile(zone.dataset.ignoreUrl, entries);
-  const chosen = await agreed(kept, (entry) => entry.steps, { ignoreFileApplied: true });
-  const [files, ignored] = [countFiles(chosen), countFiles(entries) - countFiles(kept)];
-  if (!chosen.length) { say("not uploaded"); return; }
-  if (!files) { say(ignored ? `${ignoreName} excludes all of its files` : "there are no files in it", true); return; }
+  const { selectEntries } = await import(document.getElementById("private-dialog").dataset.script);
+  const selection = await selectEntries(entries, { isUpload: true });
+  if (!selection) { say("not uploaded"); return; }
+  const files = countFiles(selection.sent);
+  const note = selection.note && `; ${selection.note}. A line !PATH in .dmsignore sends one`;
+  if (!files) { say(`there are no files to send${note}`, true); return; }
   say("uploading");
-  const note = ignored ? `; ${ignoreName} excludes ${ignored}` : "";
-  take(await upload(chosen), name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}${note}`);
+  take(await upload(selection.sent), name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}${note}`);
 }
 
 async function travel(name, entries) {
@@ -244,9 +242,10 @@ async function fetched() {
   zone.setAttribute("aria-busy", "true");
   say("fetching");
   try {
-    const found = await call("git", JSON.stringify({ Address: address }), "application/json");
+    const found = await call("git", JSON.stringify({ Address: address, Include: [] }), "application/json");
     const name = address.split("#")[0].split("/").pop().replace(/\.git$/, "") || "files";
-    take(found.Bundle, name, `commit ${found.Commit.slice(0, 12)} is at /work in the container`);
+    const note = found.LeftOut.length ? `; left out: ${found.LeftOut.slice(0, 3).join(", ")}` : "";
+    take(found.Bundle, name, `commit ${found.Commit.slice(0, 12)} is at /work in the container${note}`);
   } catch (fault) {
     say(`not fetched: ${fault.message}`, true);
   }

@@ -179,9 +179,7 @@ def test_browser_lists_uploads_and_deletes_files(
         (deep / f"{number}").write_bytes(b"%d" % number * 600_000)
     (tmp_path / "folder" / ".env").touch()
     page.locator("#files-folder").set_input_files(tmp_path / "folder")
-    page.get_by_role("dialog", name="Send private files?").get_by_role(
-        "button", name="Leave them out"
-    ).click()
+    page.get_by_role("dialog", name="Send credentials?").get_by_role("button", name="Leave them out").click()
     expect(page.get_by_role("link", name="folder", exact=True)).to_be_visible()
     assert cp(site, "files:/data/folder", str(tmp_path / "back")).returncode == 0
     (tmp_path / "folder" / ".env").unlink()

@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
+from tests.support.folders import write_files
 from tests.support.live.operations import wait_for_status
 from tests.support.require import require
 
@@ -32,12 +33,15 @@ def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
     (folder / ".dockerignore").write_text("a.txt\n")
     (folder / ".env").write_text("PASSWORD=1")
     (folder / "data" / "raw").write_text("ignored")
+    write_files(folder, {".gitignore": "notes", "notes": "", ".venv/pyvenv.cfg": ""})
     page = window.open("/")
     page.get_by_role("link", name="Run a job").click()
     for label in ("Choose a folder", "Command", "Results", "Any GPU"):
         expect(page.get_by_text(label, exact=True).first).to_be_in_viewport(ratio=1)
     page.set_input_files("#folder-input", folder)
-    expect(page.locator("#folder-state")).to_contain_text("with 4 files; .dmsignore excludes 2")
+    expect(page.locator("#folder-state")).to_contain_text(
+        "with 5 files; stayed at home: .env, .venv/, data/raw, notes."
+    )
     page.get_by_label("Image", exact=True).fill("dms.local/base:1")
     page.get_by_label("Command").fill("sh -c 'find . -type f | sort; mkdir out; echo trained > out/model'")
     expect(page.locator("#summary-fit")).to_contain_text("Fits now")
@@ -46,7 +50,7 @@ def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
     job = wait_for_deployment_page(page)
     wait_for_status(window.site, job, "Completed")
     files = window.site.cli("logs", job).stdout.split()
-    assert files == ["./.dmsignore", "./.dockerignore", "./a.txt", "./data/é/large"]
+    assert files == ["./.dmsignore", "./.dockerignore", "./.gitignore", "./a.txt", "./data/é/large"]
     window.site.cli("cp", f"{job}:/work/out/model", str(folder))
     assert (folder / "model").read_text() == "trained\n"
 
@@ -59,12 +63,15 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
     (folder / ".env").write_text("PASSWORD=1")
     (folder / ".npmrc").write_text("//registry.example.org/:_authToken=made-up")
     page.set_input_files("#folder-input", folder)
-    expect(page.get_by_role("dialog", name="Send private files?")).to_contain_text(
+    expect(page.get_by_role("dialog", name="Send credentials?")).to_contain_text(
         "The folder has .env, .npmrc."
     )
     page.get_by_role("button", name="Leave them out").click()
+    expect(page.locator("#folder-state")).to_contain_text("with 2 files; stayed at home: .env, .npmrc.")
+    page.set_input_files("#folder-input", folder)
+    page.get_by_role("button", name="Send them").click()
     expect(page.locator("#folder-state")).to_have_text(
-        "my project is at /work in the container, with 2 files"
+        "my project is at /work in the container, with 4 files"
     )
     page.get_by_role("button", name="Edit as text").click()
     expect(page.locator("#verdict")).to_have_text("valid")

@@ -218,11 +218,6 @@ class IgnoreRules:
     keep: Collection[str] = ()
 
     @classmethod
-    def for_upload(cls, read: FileReader) -> IgnoreRules:
-        """Return what `.dmsignore` names, or else `.dockerignore`."""
-        return cls(list(_load_first_ignore_file(read, DMSIGNORE, DOCKERIGNORE).values()))
-
-    @classmethod
     def for_build(cls, read: FileReader, dockerfile: str) -> IgnoreRules:
         """Return what Docker leaves out of an image, and what `.dmsignore` names. An inline Dockerfile has no path.
 

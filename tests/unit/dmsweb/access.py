@@ -306,7 +306,7 @@ TEAM_V: schedules/<str:pk>/
 TEAM_D: POST:schedules/<str:pk>/act/
 D: account/machines/ POST:account/machines/
 D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POST:vm-images/
-D: POST:deployments/new/ignored/
+V: POST:deployments/new/selection/
 OP: lending/ POST:lending/ lending/clean/<str:did>/ POST:lending/clean/<str:did>/
 OP: POST:queue/ POST:account/quota/ POST:nodes/<uuid:pk>/benchmark/ POST:nodes/<uuid:pk>/capability/
 OP: POST:nodes/<uuid:pk>/drain/ POST:nodes/<uuid:pk>/offboard/ POST:nodes/<uuid:pk>/onboard/

@@ -259,10 +259,7 @@ def _store_commit(store: BundleStore, git: _Git, repository: Repository, commit:
             CommittedFolder(store, [*entries, *outward]), SelectionRequest(included=included)
         )
         entries = [entry for entry in entries if not (entry.path_segments and selection.matches(entry.path))]
-        left_out += [
-            f"{omission.path} is a credential; --include sends it"
-            for omission in selection.withheld_credentials
-        ]
+        left_out += [f"{omission.path} is a credential" for omission in selection.withheld_credentials]
     bundle = store_folder_bundle(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
         ignored = load_build_ignore_rules(store, bundle.digest, repository.dockerfile)

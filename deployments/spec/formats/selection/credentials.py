@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Set
 from typing import Final
 
@@ -14,7 +15,9 @@ _CREDENTIAL_NAME: Final = re.compile(
 )
 _CREDENTIAL_ENDINGS: Final = ("huggingface/token", "huggingface/stored_tokens")
 # These files are often harmless, so their content decides.
-_SUSPECT_NAME: Final = re.compile(r"\.gitmodules|\.npmrc|pip\.conf|login\.json|.*\.(pem|key)", re.IGNORECASE)
+_SUSPECT_NAME: Final = re.compile(
+    r"\.gitmodules|\.npmrc|pip\.conf|login\.json|.*\.(pem|key|tar\.gz|tgz|backup)", re.IGNORECASE
+)
 _SUSPECT_CONFIG: Final = re.compile(r"(^|/)(\.git/(modules/.+/)?config|\.docker/config\.json)$")
 # The browser gets this expression, too, so it uses only what JavaScript knows.
 CREDENTIAL_CONTENT: Final = re.compile(
@@ -23,6 +26,7 @@ CREDENTIAL_CONTENT: Final = re.compile(
     re.IGNORECASE,
 )
 CONTENT_READ_BYTES: Final = 64 << 10
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 _SITE_HOME_FOLDERS: Final = frozenset({"secrets", "key", "cap", "db"})
 
 
@@ -39,8 +43,19 @@ def needs_content_check(path: str) -> bool:
 
 
 def has_credential_content(content: bytes) -> bool:
-    """Say whether the beginning of a file has a password, a token or a private key."""
+    """Say whether the beginning of a file has a password, a token or a private key, or is a site's backup."""
+    if content.startswith(_GZIP_MAGIC):
+        return _is_site_backup(content)
     return bool(CREDENTIAL_CONTENT.search(content[:CONTENT_READ_BYTES].decode("latin-1")))
+
+
+def _is_site_backup(content: bytes) -> bool:
+    """A backup may be named like any archive. Its archive begins with a manifest that names the site's key."""
+    try:
+        start = zlib.decompressobj(wbits=31).decompress(content, CONTENT_READ_BYTES)
+    except zlib.error:
+        return False
+    return start.startswith(b"manifest.json\0") and b'"did": "did:key:' in start
 
 
 def is_site_home(names: Set[str]) -> bool:

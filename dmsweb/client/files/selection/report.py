@@ -20,7 +20,7 @@ from workers.storage.browse.tree import format_file_name
 
 NAMED_MAX: Final = 6
 # Sizes are only for information, so a large folder gets a lower bound instead of a long walk.
-MEASURED_MAX_ENTRIES: Final = 1_000
+MEASURED_MAX_FILES: Final = 1_000
 MEASURED_MAX_PATHS: Final = 20
 _QUOTED: Final = re.compile(r"""(?<!\w)(?:'[^']+'|"[^"]+")""")
 _WORD: Final = re.compile(r"""[^\s'"`‘’:,;=()\[\]<>]+""")
@@ -38,6 +38,10 @@ class _Item:
     omissions: Sequence[Omission]
 
     @property
+    def is_single_file(self) -> bool:
+        return len(self.omissions) == 1 and not self.omissions[0].is_folder
+
+    @property
     def reason(self) -> Reason:
         return next(iter(self.omissions[0].reasons))
 
@@ -47,16 +51,20 @@ def describe_omissions(folder: Path, omissions: Sequence[Omission]) -> str:
     items = _group_omissions(
         [omission for omission in omissions if not omission.path.endswith("__pycache__")]
     )
-    items.sort(key=lambda item: item.reason is not Reason.CREDENTIAL)
+    items.sort(key=lambda item: (item.reason is not Reason.CREDENTIAL, item.is_single_file))
     measured = [(item, *_measure(folder, item.omissions)) for item in items[:MEASURED_MAX_PATHS]]
     measured.sort(key=lambda row: (row[0].reason is not Reason.CREDENTIAL, row[2], -row[1]))
     notes = {Reason.CREDENTIAL: "credential, ", Reason.RESULT: "earlier results, "}
     parts = [
-        f"{item.label} ({notes.get(item.reason, '')}{'' if is_exact else 'over '}{format_byte_size(size)})"
+        f"{item.label} ({notes.get(item.reason, '')}{_format_size(size, is_exact=is_exact)})"
         for item, size, is_exact in measured[:NAMED_MAX]
     ]
     more = f" and {len(items) - NAMED_MAX} more" if len(items) > NAMED_MAX else ""
     return f"stayed at home: {', '.join(parts)}{more}; --include PATH sends one" if parts else ""
+
+
+def _format_size(size: int, *, is_exact: bool) -> str:
+    return ("" if is_exact else f"over {MEASURED_MAX_FILES:,} files and ") + format_byte_size(size)
 
 
 def _group_omissions(omissions: Sequence[Omission]) -> list[_Item]:
@@ -80,8 +88,8 @@ def format_omission(omission: Omission) -> str:
 
 def _measure(folder: Path, omissions: Iterable[Omission]) -> tuple[int, bool]:
     """Return the size of these paths, and whether that is all of it."""
-    sizes = list(islice(_iter_sizes(folder, omissions), MEASURED_MAX_ENTRIES + 1))
-    return sum(sizes), len(sizes) <= MEASURED_MAX_ENTRIES
+    sizes = list(islice(_iter_sizes(folder, omissions), MEASURED_MAX_FILES + 1))
+    return sum(sizes), len(sizes) <= MEASURED_MAX_FILES
 
 
 def _iter_sizes(folder: Path, omissions: Iterable[Omission]) -> Iterator[int]:
@@ -92,12 +100,13 @@ def _iter_sizes(folder: Path, omissions: Iterable[Omission]) -> Iterator[int]:
                 waiting.append(str(folder / omission.path))
             else:
                 yield (folder / omission.path).lstat().st_size
-    for place in waiting:  # it grows, so the files nearest to the top come first
-        with suppress(OSError), os.scandir(place) as entries:
+    while waiting:
+        with suppress(OSError), os.scandir(waiting.pop()) as entries:
             for entry in entries:
-                if is_folder := entry.is_dir(follow_symlinks=False):
+                if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
-                yield 0 if is_folder else entry.stat(follow_symlinks=False).st_size
+                else:
+                    yield entry.stat(follow_symlinks=False).st_size
 
 
 def format_include_options(folder: Path, paths: Iterable[str]) -> str:

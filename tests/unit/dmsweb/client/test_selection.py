@@ -16,6 +16,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns
+from dmsweb.backup.archive import BackupManifest, write_backup_archive
 from dmsweb.cli.common.output import Output
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results import open_local_root, remember_results
@@ -89,6 +90,13 @@ def test_credential_is_known_by_name_or_content(top: Path, path: str, text: str,
     write_files(top, {path: text})
     assert (path not in send(top, include=[path.rpartition("/")[0] or "."])) == is_private
     assert send(top, include=[path]) == {path}
+
+
+def test_backup_of_a_site_is_known_among_other_archives(top: Path) -> None:
+    for name, manifest in (("site.tgz", BackupManifest(did="did:key:z6Mk")), ("image.tgz", BackupManifest())):
+        with (top / name).open("wb") as file:
+            write_backup_archive(file, manifest, {})
+    assert send(top) == {"image.tgz"}
 
 
 def test_tooling_and_the_home_of_a_site_stay_at_home(top: Path) -> None:
@@ -202,7 +210,7 @@ def test_one_line_names_what_stayed_without_walking_a_large_folder(top: Path, ca
     download(top, {"out/model": "m"}, "out")
     send(top)
     assert capfd.readouterr().err == (
-        "stayed at home: .env (credential, 3 B), .venv/ (over 1001 B), 10 paths in data/ (20 B), "
+        "stayed at home: .env (credential, 3 B), .venv/ (over 1,000 files and 1001 B), 10 paths in data/ (20 B), "
         "out/ (earlier results, 1 B); --include PATH sends one\n"
     )
 

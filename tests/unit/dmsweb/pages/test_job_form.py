@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import base64
+import gzip
 import json
-from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
-from django.core.files.uploadedfile import SimpleUploadedFile
 
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
-from deployments.pages.form import rules
+from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.client.single_task import DISK, SingleTask, render_valid_ensemble
@@ -28,9 +30,13 @@ def bob(people: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     return people.client("bob")
 
 
-def request_verdicts(client: Any, ignore_file: bytes, paths: Sequence[object]) -> Any:
-    upload = SimpleUploadedFile(".dmsignore", ignore_file)
-    return client.post(f"{NEW}ignored/", {"ignore_file": upload, "paths": json.dumps(paths)})
+def query_selection(client: Any, names: list[object], ignore_files: dict[str, bytes], **more: object) -> Any:
+    contents = dict.fromkeys([".dmsignore", ".dockerignore", ".git/info/exclude"]) | {
+        name: base64.b64encode(content).decode() for name, content in ignore_files.items()
+    }
+    query = {"is_upload": True, "listings": {"": names}, "ignore_files": contents, **more}
+    body = gzip.compress(json.dumps(query).encode())
+    return client.post(f"{NEW}selection/", body, content_type="application/octet-stream")
 
 
 def test_job_with_a_gpu_is_the_training_of_the_readme(people: Any) -> None:
@@ -87,22 +93,27 @@ def test_form_preselects_a_size_that_fits_if_there_is_one(
     assert (draft.size, draft.values["cores"], draft.values["ram"]) == expected
 
 
-def test_ignore_file_is_matched_with_its_exceptions(bob: Any) -> None:
-    ignore_file = ".venv\ndata\n!data/labels.csv\n".encode("utf-16")
-    response = request_verdicts(bob, ignore_file, ["train.py", ".venv", "data", "data/labels.csv"])
-    assert response.json()["verdicts"] == ["sent", "ignored-with-content", "ignored", "sent"]
+def test_browser_is_asked_only_for_what_decides_the_selection(bob: Any) -> None:
+    names: list[object] = [".gitignore", ".venv/", "data/", "site.key"]
+    assert query_selection(bob, names, {}).json()["to_read"] == [".gitignore"]
+    answer = query_selection(bob, names, {".gitignore": b"data"}).json()
+    assert (answer["to_list"], answer["to_check"], answer["omissions"]) == ([], ["site.key"], [])
+    answer = query_selection(bob, names, {".gitignore": b"data"}, has_credentials={"site.key": True}).json()
+    omissions = {omission["path"]: omission["is_withheld"] for omission in answer["omissions"]}
+    assert omissions == {".venv": False, "data": False, "site.key": True}
 
 
 @pytest.mark.parametrize(
-    ("ignore_file", "paths", "detail"),
-    [
-        (b"a\n[b", ["a"], ".dmsignore, line 2"),
-        (b"a", [1], "a list of texts"),
-        (b"a", ["a" * 5000], "at most 4096 bytes"),
-    ],
+    ("names", "dmsignore", "detail"), [(["a"], b"a\n[b", ".dmsignore, line 2"), ([1], b"", "is invalid")]
 )
-def test_invalid_ignore_query_is_refused_with_its_reason(
-    bob: Any, ignore_file: bytes, paths: list[object], detail: str
+def test_invalid_selection_query_is_refused_with_its_reason(
+    bob: Any, names: list[object], dmsignore: bytes, detail: str
 ) -> None:
-    response = request_verdicts(bob, ignore_file, paths)
+    response = query_selection(bob, names, {".dmsignore": dmsignore})
     assert response.status_code == 400 and detail in response.json()["detail"]
+
+
+def test_gitignore_that_takes_too_long_is_refused(bob: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(folder_selection, "NUMBERS", replace(NUMBERS, folder_check_s=1.0))
+    response = query_selection(bob, [".gitignore", "a" * 200], {".gitignore": b"*a" * 20 + b"b"})
+    assert response.status_code == 400 and "take too long" in response.json()["detail"]

@@ -106,7 +106,7 @@ def test_upload_of_a_repository_leaves_out_credentials_and_ignored_files(tmp_pat
         repository = replace(Repository.parse(f"{url}/lab/.git"), include=("./.env",))
         fetched = fetch_git_commit(store, repository)
     assert set(names(store, fetched.bundle.digest)) == {".", ".env", ".dmsignore", ".gitignore", "labels.csv"}
-    assert fetched.left_out == ("a.key is a credential; --include sends it",)
+    assert fetched.left_out == ("a.key is a credential",)
     # A hook fetches the next commit in the same way.
     assert Bundle.parse(store.read(fetched.bundle.digest)).origin == repository
 

@@ -1,0 +1,100 @@
+// Decides which files of a folder are sent. The site applies the rules, so that they exist only once:
+// deployments/spec/formats/selection/browser.py has the protocol.
+// An entry has the `steps` of its path in the folder, and a `file` unless it is a folder.
+const dialog = document.getElementById("private-dialog");
+const NAMED_MAX = 6;
+// A folder with so few entries is described at once, which saves a request for each of its levels.
+const SMALL_FOLDER_ENTRIES = 5000;
+
+// The ignore files and the credentials are found by their path, and the content of each folder by its own.
+function indexEntries(entries) {
+  const files = new Map();
+  const listings = new Map([["", new Set()]]);
+  for (const { steps, file } of entries) {
+    let path = "";
+    for (const [index, step] of steps.entries()) {
+      const name = file && index === steps.length - 1 ? step : `${step}/`;
+      listings.get(path).add(name);
+      path += name;
+      if (name !== step && !listings.has(path)) listings.set(path, new Set());
+    }
+    if (file) files.set(path, file);
+  }
+  return { files, listings };
+}
+
+async function sendQuery(query) {
+  const compressed = new Blob([JSON.stringify(query)]).stream().pipeThrough(new CompressionStream("gzip"));
+  const response = await fetch(dialog.dataset.url, {
+    method: "POST",
+    headers: { "Content-Type": "application/octet-stream", "X-CSRFToken": dialog.dataset.csrf },
+    body: await new Response(compressed).blob(),
+    redirect: "error",
+  });
+  if (response.status === 413) throw new Error("it has too many files for the browser; use the command line");
+  const answer = await response.json().catch(() => ({}));
+  if (!response.ok) throw new Error(answer.detail || `the site answered ${response.status}`);
+  return answer;
+}
+
+function readAsBase64(file) {
+  return new Promise((resolve, reject) => {
+    const reader = new FileReader();
+    reader.addEventListener("load", () => resolve(reader.result.split("base64,")[1] ?? ""));
+    reader.addEventListener("error", () => reject(new Error(`${file.name} cannot be read`)));
+    reader.readAsDataURL(file);
+  });
+}
+
+// Completes the query until the site can name the paths that stay at home.
+async function fetchOmissions(query, { files, listings }) {
+  for (;;) {
+    const answer = await sendQuery(query);
+    if (![answer.to_list, answer.to_read, answer.to_check].some((paths) => paths.length)) return answer.omissions;
+    for (const folder of answer.to_list) query.listings[folder] = [...listings.get(folder)];
+    for (const path of answer.to_read) query.ignore_files[path] = files.has(path) ? await readAsBase64(files.get(path)) : null;
+    const pattern = new RegExp(answer.credential_pattern, "i");
+    for (const path of answer.to_check) {
+      query.has_credentials[path] = pattern.test(await files.get(path).slice(0, answer.check_bytes).text());
+    }
+  }
+}
+
+function formatOmissions(omissions) {
+  const names = omissions.slice(0, NAMED_MAX).map(({ path, is_folder }) => (is_folder ? `${path}/` : path));
+  return names.join(", ") + (omissions.length > NAMED_MAX ? ` and ${omissions.length - NAMED_MAX} more` : "");
+}
+
+// Returns "all", "without", or an empty text if the person cancels.
+async function askAboutCredentials(credentials) {
+  document.getElementById("private-names").textContent = formatOmissions(credentials);
+  dialog.returnValue = "";
+  dialog.showModal();
+  await new Promise((resolve) => { dialog.addEventListener("close", resolve, { once: true }); });
+  return dialog.returnValue;
+}
+
+// Returns the entries to send, and a `note` about the others; null if the person cancels.
+// An upload is the folder of a deployment. Everything else is a copy, for which Git's rules do not count.
+export async function selectEntries(entries, { isUpload }) {
+  const index = indexEntries(entries);
+  const described = entries.length > SMALL_FOLDER_ENTRIES ? [""] : [...index.listings.keys()];
+  const query = {
+    is_upload: isUpload,
+    listings: Object.fromEntries(described.map((folder) => [folder, [...index.listings.get(folder)]])),
+    ignore_files: {},
+    has_credentials: {},
+  };
+  let omissions = await fetchOmissions(query, index);
+  const credentials = omissions.filter((omission) => omission.is_withheld);
+  const choice = credentials.length ? await askAboutCredentials(credentials) : "without";
+  if (!choice) return null;
+  if (choice === "all") omissions = await fetchOmissions({ ...query, included: credentials.map(({ path }) => path) }, index);
+  const omitted = new Set(omissions.map(({ path }) => path));
+  const isOmitted = ({ steps }) => steps.some((_, last) => omitted.has(steps.slice(0, last + 1).join("/")));
+  const named = omissions.filter(({ path }) => !path.endsWith("__pycache__"));
+  return {
+    sent: entries.filter((entry) => !isOmitted(entry)),
+    note: named.length ? `stayed at home: ${formatOmissions(named)}` : "",
+  };
+}
