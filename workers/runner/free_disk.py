@@ -72,7 +72,7 @@ def _end_jobs_without_space(
     # Running jobs matter more than unused caches, and than snapshots of their results.
     for reclaim_space in (
         partial(maintain_caches, node, -pools[0].left_bytes),
-        lambda: sum(map(reclaim_snapshot_space, uses)),
+        partial(_reclaim_snapshots, uses),
     ):
         if choose_jobs_to_stop(uses.values(), pools) and reclaim_space():
             disk = measure_real_disk()
@@ -93,6 +93,10 @@ def _end_jobs_without_space(
             limit_bytes = estimate_disk_limit(use, pool)
             warn_near_disk_limit(allocation, use.used_bytes, limit_bytes, limited_by=pool.name)
     return {allocation for allocation, use in jobs.items() if use in exhausted}
+
+
+def _reclaim_snapshots(allocations: Collection[Allocation]) -> int:
+    return sum(map(reclaim_snapshot_space, allocations))
 
 
 def _mark_cache_if_overfull(use: DiskUse, pool: DiskPool, caches: Sequence[Volume]) -> bool:

@@ -394,7 +394,8 @@ class ContainerLaunch:
         if not (self._cache and self._engine.is_local):
             return document
         document = job_cache.add_cache(self._engine, document, self._request, self._cache)
-        if self._engine.traits.selinux and (folder := job_cache.find_cache_folder(document)):
+        folder = job_cache.find_cache_folder(document)
+        if self._engine.traits.selinux and folder and job_cache.needs_container_label(folder):
             document["HostConfig"] = relabel_binds(document["HostConfig"], [str(folder)])
         return document
 

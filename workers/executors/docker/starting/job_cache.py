@@ -106,6 +106,14 @@ def find_cache_folder(container: Container | NewContainer) -> Path | None:
     return Path(sources[0]) if sources else None
 
 
+def needs_container_label(folder: Path) -> bool:
+    """Say whether a cache lacks SELinux's label for containers. New files inherit it, and relabelling visits all."""
+    try:
+        return not os.getxattr(folder, "security.selinux").rstrip(b"\0").endswith(b":container_file_t:s0")
+    except OSError:
+        return True
+
+
 def create_pip_folder(engine: Engine, container: str, folder: Path) -> None:
     """Give root a folder for pip, which ignores a cache of another owner. Only the engine can do that for a site."""
     if folder.name != "0" or folder.stat().st_uid == 0 or os.path.lexists(folder / "pip"):
