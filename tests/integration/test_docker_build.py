@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 import time
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from docker import DockerClient
 
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
@@ -17,6 +19,7 @@ from tests.support.executors.built_images import build_and_run
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.container import BUILD_SUFFIX
 from workers.images.base import REFERENCE
+from workers.images.building import workbench
 from workers.images.checks import find_engine_image
 
 STEPS = """
@@ -133,3 +136,18 @@ def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
     ]
     found = find_engine_image(rig.docker._engine, name)
     assert found and found["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]
+
+
+def test_only_a_silent_build_or_that_of_a_guest_times_out(
+    rig: Rig, build: Build, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(workbench, "NUMBERS", replace(NUMBERS, image_build_s=5))
+    talking = f"FROM {REFERENCE}\nRUN for step in $(seq 8); do echo $step; sleep 1; done\n"
+    reports: list[object] = []
+    rig.docker.start(build(talking, "true", progress=reports.append))
+    assert len({str(report) for report in reports if "of output" in str(report)}) >= 5
+    with pytest.raises(ExecutorError, match="no progress for 5 s"):
+        rig.docker.start(build(f"FROM {REFERENCE}\nRUN sleep 60\n", "true"))
+    offline = talking.replace("RUN", "RUN --network=none")
+    with pytest.raises(ExecutorError, match="5 s that this machine gives to a guest"):
+        rig.docker.prepare(build(offline, "true", of_other_site=True))

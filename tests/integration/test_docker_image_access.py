@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ from tests.integration.docker_registry import Registry, push, run_registry, writ
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest
 from workers.images import checks, inventory, marks, supply
 from workers.images.base import REFERENCE
@@ -247,3 +250,15 @@ def test_tag_that_moves_after_its_check_fails_the_start(
     with pytest.raises(ExecutorError, match="changed during the start") as refused:
         rig.start(params={"image": private, "cmd": []}, owner_did=STRANGER)
     assert refused.value.transient and len(rig.docker.list_executions(rig.node)) == 1
+
+
+def test_mark_of_a_long_pull_is_renewed(docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, repository = SimpleNamespace(now=time.time()), f"registry.invalid/{uuid.uuid4().hex}"
+    monkeypatch.setattr(marks, "time", SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now))
+    with marks.mark_during_pull(Engine(), f"{repository}:1", []) as renew_mark:
+        for _ in range(6):
+            clock.now += 600
+            renew_mark()
+            [volume] = docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"})
+            assert float(volume.attrs["Labels"][marks.UNTIL]) > clock.now
+    assert not docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"})

@@ -103,9 +103,9 @@ class EventPrinter:
             if row["status"] == "pending" and not row.get("early_ends"):
                 text = row.get("progress", "")
                 progress = Progress(text, resolve_progress_kind(row.get("progress_kind"), text))
-                if progress.has_advanced_from(self._progress.get(row["id"], NO_PROGRESS)):
+                if progress.has_advanced_from(self._progress.get(row["name"], NO_PROGRESS)):
                     self._advanced_at = time.monotonic()
-                self._progress[row["id"]] = progress
+                self._progress[row["name"]] = progress
 
 
 def fetch_event_count(session: Session, deployment_id: str) -> int:

@@ -83,6 +83,24 @@ def test_pull_progress_rises_across_layers() -> None:
     assert told == [None, None, None, 20, 40, None, 45, 50, 100]
 
 
+def test_pull_text_changes_within_one_percent() -> None:
+    seen = PullProgress()
+    seen.feed(event("a", "Pulling fs layer"))
+    texts = []
+    for status, mib, total in (
+        ("Downloading", 1, 4 << 30),
+        ("Downloading", 2, 4 << 30),
+        ("Extracting", 3, 4 << 30),
+    ):
+        seen.feed(event("a", status, mib << 20, total))
+        texts.append(seen.describe())
+    assert texts == [
+        "image 0 %, 1.0 MiB downloaded",
+        "image 0 %, 2.0 MiB downloaded",
+        "image 80 %, 2.0 MiB downloaded, unpacking 3.0 MiB",
+    ]
+
+
 def test_retrying_flag_clears_when_the_layer_download_resumes() -> None:
     seen = PullProgress()
     for status, retrying in (

@@ -236,3 +236,23 @@ def test_users_of_a_site_have_separate_stores_with_one_shared_limit(
     with pytest.raises(Refusal, match="have 6 B"):
         bob.add(b"abcdef")
     assert BundleStore.for_owner(tmp_path, "did:key:another").add(b"abcdef")
+
+
+def test_start_that_waits_for_the_fetch_of_another_shows_its_progress(tmp_path: Path, folder: Path) -> None:
+    there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
+    digest, is_fetching, was_relayed = upload_folder(there, folder), threading.Event(), threading.Event()
+
+    def hold_fetch(_progress: object) -> None:
+        is_fetching.set()
+        assert was_relayed.wait(30)
+
+    def note_progress(progress: object) -> None:
+        if str(progress).startswith("fetching files: "):
+            was_relayed.set()
+
+    fetch = partial(fetch_bundle_and_run, here, digest, FakeStoreNode(there), partial(here.verify, digest))
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(fetch, report=hold_fetch)
+        assert is_fetching.wait(30)
+        fetch(report=note_progress)
+        first.result()
