@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import FREE, LIMIT, OFFER
 from node.machine.rules.quantities import format_byte_size, parse_centicores
 from node.machine.rules.resources import Resources
@@ -56,6 +57,21 @@ def choose_overusers_to_stop(
         victims.append(name)
         excess -= used[name]
     return victims
+
+
+def compute_oom_score(reserved: int, limit: int, total: int) -> int:
+    """Return how early the kernel ends a workload when the machine itself runs out of memory, up to 999.
+
+    The kernel ends the process with the most memory, and adds this in thousandths of the machine's. So among the
+    workloads that may use more than they reserve, the one furthest over goes first, and before any that may not.
+    Each goes before the site and the engine.
+    """
+    minimum = NUMBERS.workload_oom_score
+    return (
+        minimum
+        if limit <= reserved or not total
+        else min(999, max(minimum + 1, 1000 - 1000 * reserved // total))
+    )
 
 
 def describe_overuse_stop(all_together: str, used: int, reserved: int) -> str:

@@ -9,6 +9,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -62,6 +63,24 @@ def test_scripts_run_in_their_order_before_the_command(bench: Bench) -> None:
     ended, log = bench.finish("cat", "log", scripts=scripts)
     assert log == "first\nsecond\n"
     assert ended.cause is Cause.COMPLETED
+
+
+def test_script_has_time_for_as_long_as_it_prints(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        bench.executor, "numbers", replace(bench.executor.numbers, allocation_start_timeout_s=3)
+    )
+    reports: list[str] = []
+    talking = (("install", b"for step in 1 2 3 4 5; do echo $step; sleep 1; done"),)
+    assert bench.finish("true", scripts=talking, progress=reports.append)[0].cause is Cause.COMPLETED
+    assert len(set(reports)) >= 4
+    with pytest.raises(ExecutorError, match="printed nothing for 3 s"):
+        bench.start("true", scripts=(("install", b"sleep 60"),))
+
+
+def test_sandbox_beyond_its_reservation_is_oom_killed_first(bench: Bench) -> None:
+    _, fixed = bench.finish("cat", "/proc/self/oom_score_adj")
+    _, elastic = bench.finish("cat", "/proc/self/oom_score_adj", ram_limit_bytes=256 * MIB)
+    assert int(fixed) == 200 < int(elastic)
 
 
 def test_a_failing_script_is_named(bench: Bench) -> None:

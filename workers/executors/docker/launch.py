@@ -38,6 +38,7 @@ from workers.executors.docker.rules.limits import (
 from workers.executors.docker.rules.selinux import relabel_binds
 from workers.executors.docker.rules.state import strip_runtime_prefixes
 from workers.executors.docker.starting import (
+    accounts,
     initial_files,
     job_cache,
     network_connections,
@@ -53,6 +54,7 @@ from workers.executors.docker.starting.resumptions import (
     digest_extras,
     fingerprint_container,
 )
+from workers.executors.docker.starting.thread_pools import list_thread_variables
 from workers.executors.order import ExecutionRequest
 from workers.images.platforms import choose_image_platform, inspect_image_for_platform
 from workers.network.bridges import NetworkPool
@@ -178,6 +180,7 @@ class ContainerLaunch:
                     ContainerFileCopier(self._engine, self._request, inherited.source, container).run()
                 elif not resumed:
                     initial_files.put_initial_files(self._engine, self._request, container)
+                    self._add_missing_account(container)
                 if not resumed and (cache := job_cache.find_cache_folder(self._create_document)):
                     job_cache.create_pip_folder(self._engine, container, cache)
                 if self._request.cancelled():
@@ -197,6 +200,11 @@ class ContainerLaunch:
             raise
         if inherited.source:
             self._resumptions.remove_predecessor(inherited.source)
+
+    def _add_missing_account(self, container: str) -> None:
+        if job_init.is_job(self._request):
+            user = self._request.workload.user or self._fetch_image_config().get("User") or ""
+            accounts.add_missing_account(self._engine, self._request, container, user)
 
     def _inherit(self) -> PreviousContainer:
         """Take what the attempt before has left. Its files fit only the image that it had."""
@@ -381,6 +389,7 @@ class ContainerLaunch:
             document["Labels"][NOTES] = "\n".join(warnings)
         if job_init.is_job(request):
             # This comes after the digests of a kept container, so that one of an earlier release still fits.
+            document["Env"] += self._list_thread_variables(document)
             document = self._add_job_init(self._add_cache(document))
         document = drop_unsupported_limits(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)
@@ -388,6 +397,14 @@ class ContainerLaunch:
             document["HostConfig"]["NanoCpus"], self._nano_cpus = updates.STARTING_NANO_CPUS, limit
         self._create_document = document
         return document
+
+    def _list_thread_variables(self, document: NewContainer) -> list[str]:
+        request, image = self._request, self._fetch_image_config()
+        return list_thread_variables(
+            max(request.cpu_centicores, request.cpu_limit_centicores),
+            [*(image.get("Env") or ()), *document["Env"]],
+            provision.resolve_command_line(request.workload, image),
+        )
 
     def _add_cache(self, document: NewContainer) -> NewContainer:
         """Return the document of a job's container, with its person's cache if the engine can mount that."""

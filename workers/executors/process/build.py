@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from capabilities.config.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import Numbers
 from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.paths import normalize_from_root
@@ -204,7 +204,6 @@ def prepare_sandbox(
         "environment": {"PATH": _build_system_path(), "LC_ALL": "C"},
         "ids": ids,
         "stage": stage,
-        "oom_score": NUMBERS.workload_oom_score,
         **_describe_group(group),
         "cpus": [] if group and group.cpu_limited else _choose_cpus(request.cpu_centicores),
         "limits": {

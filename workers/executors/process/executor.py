@@ -19,6 +19,7 @@ from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.rules.limits import compute_oom_score
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import raise_if_stopping
@@ -133,6 +134,8 @@ class ProcessExecutor(BaseExecutor):
         self, folder: ExecutionFolder, request: ExecutionRequest, backend: str, *, with_cgroups: bool
     ) -> None:
         reserved_centicores = request.cpu_centicores
+        machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        oom_score = compute_oom_score(request.ram_bytes, request.ram_limit_bytes, machine_bytes)
         # From here on, its amounts are the most that it may use.
         request = replace(
             request,
@@ -150,7 +153,8 @@ class ProcessExecutor(BaseExecutor):
                 reserved_centicores=reserved_centicores,
             )
         try:
-            folder.write("request.json", build.prepare_sandbox(folder, request, group, backend, self.numbers))
+            document = build.prepare_sandbox(folder, request, group, backend, self.numbers)
+            folder.write("request.json", document | {"oom_score": oom_score})
             started = subprocess.run(
                 [sys.executable, "-I", "-S", shim.__file__, str(folder.path)],
                 stdin=subprocess.DEVNULL,

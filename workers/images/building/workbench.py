@@ -339,7 +339,7 @@ class Workbench:
             dns_search=service.dns_search,
             dns_opt=service.dns_opt,
             extra_hosts=self.build.extra_hosts,
-            shm_size=self.build.shm_size,
+            shm_size=self.build.shm_size or provision.DOCKER_SHM_BYTES,
         )
         bare = replace(self._request, workload=workload, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
         surroundings = provision.HostSettings(

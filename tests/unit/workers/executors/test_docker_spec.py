@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deployments.rules.limits import compute_oom_score
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
 from tests.support.executors.docker_requests import AROUND, make_request
@@ -49,10 +50,10 @@ def test_every_container_gets_resource_limits_and_no_privileges(cpu: int, ram: i
 
 def test_oom_score_grows_with_the_allowed_memory_overcommit() -> None:
     total = 8 << 30
-    assert container.compute_oom_score(1 << 30, 1 << 30, total) == 200
-    assert container.compute_oom_score(1 << 30, 4 << 30, total) == 875
-    assert container.compute_oom_score(1 << 20, 4 << 30, total) == 999
-    assert container.compute_oom_score(1 << 30, 4 << 30, 0) == 200
+    assert compute_oom_score(1 << 30, 1 << 30, total) == 200
+    assert compute_oom_score(1 << 30, 4 << 30, total) == 875
+    assert compute_oom_score(1 << 20, 4 << 30, total) == 999
+    assert compute_oom_score(1 << 30, 4 << 30, 0) == 200
 
 
 def test_privileged_options_require_an_allowance() -> None:

@@ -29,6 +29,8 @@ ELF_MAGIC = b"\x7fELF"
 # Variables that would load the image's libraries into this interpreter arrive with this prefix.
 DEFERRED_PREFIX = "DMS_JOB_"
 DEFERRED_VARIABLES = ("LD_PRELOAD", "LD_AUDIT")
+# The home of an account that the node has added, because the image has none for the job's user.
+ADDED_HOME = b"/.dms/home"
 
 
 def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
@@ -80,7 +82,22 @@ def read_environment() -> dict[bytes, bytes]:
     for name in DEFERRED_VARIABLES:
         if value := environment.pop(f"{DEFERRED_PREFIX}{name}".encode(), None):
             environment[name.encode()] = value
+    if user := find_added_account():
+        environment.setdefault(b"USER", user)
+        if environment.get(b"HOME", b"/") in (b"/", b"/root"):  # the image has set it for root
+            environment[b"HOME"] = ADDED_HOME
     return environment
+
+
+def find_added_account() -> bytes:
+    """Return the name of this user if the node has added its account, or else an empty string."""
+    try:
+        with open("/etc/passwd", "rb") as file:
+            rows = [line.split(b":") for line in file]
+    except OSError:
+        return b""
+    uid = b"%d" % os.getuid()
+    return next((row[0] for row in rows if row[2:3] == [uid] and row[5:6] == [ADDED_HOME]), b"")
 
 
 def exec_command(command: list[bytes], environment: dict[bytes, bytes]) -> int:

@@ -17,14 +17,15 @@ import tarfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from capabilities.config.numbers import NUMBERS
 from deployments.rules.confinement import list_execution_violations
+from deployments.rules.limits import compute_oom_score
 from deployments.spec.ensemble.fields.records import to_json_value
 from deployments.spec.ensemble.names import VARIABLE
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from deployments.spec.formats.archives import open_chunk_stream, set_entry_mtime
+from node.machine.rules.executors import get_abilities
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
 from workers.executors.docker.rules.documents import (
     Config,
@@ -306,21 +307,6 @@ def resolve_command_line(workload: Workload, image: Config) -> list[str]:
     return command if entrypoint == [""] else entrypoint + command
 
 
-def compute_oom_score(reserved: int, limit: int, total: int) -> int:
-    """Return how early the kernel ends a container when the machine itself runs out of memory, up to 999.
-
-    The kernel ends the process with the most memory, and adds this in thousandths of the machine's. So among the
-    containers that may use more than they reserve, the one furthest over goes first, and before any that may not.
-    Each goes before the site and the engine.
-    """
-    minimum = NUMBERS.workload_oom_score
-    return (
-        minimum
-        if limit <= reserved or not total
-        else min(999, max(minimum + 1, 1000 - 1000 * reserved // total))
-    )
-
-
 def _collect_passthrough_options(workload: Workload, section: str) -> dict[str, object]:
     """Return the options that the engine takes unchanged, in the part of its document that is called `section`."""
     places = {
@@ -375,7 +361,8 @@ def _build_host_config(
         config["PidsLimit"] = min(workload.pids_limit, host_settings.pids_max)
     config = merge_fields(config, _collect_passthrough_options(workload, "HostConfig"))
     config |= build_privilege_options(workload, request.allowances, default=request.default_rights)
-    if request.gpus and workload.ipc in ("", "private", "shareable"):
+    follows_docker = workload.is_from_compose_file or not get_abilities(request.executor).adds_job_init
+    if (request.gpus or not follows_docker) and workload.ipc in ("", "private", "shareable"):
         # PyTorch's loaders and NCCL crash with Docker's 64 MB. Only its content counts as memory.
         config.setdefault("ShmSize", max(ram_bytes // 2, DOCKER_SHM_BYTES))
     # A GPU brings devices and groups of its own.

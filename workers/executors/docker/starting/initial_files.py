@@ -59,6 +59,9 @@ def read_container_file(engine: Engine, container: str, path: str) -> Iterator[b
     """Return the content of a file in the container; None if there is none."""
     try:
         packed, facts = engine.client().get_archive(container, path)
+        if target := facts.get("linkTarget"):  # the engine has resolved it completely
+            b"".join(packed)  # until then the engine answers nothing else about the container
+            packed, facts = engine.client().get_archive(container, target)
     except NotFound:
         return None
     return None if facts["mode"] & provision.GO_FOLDER else provision.extract_single_file(packed)
