@@ -16,8 +16,8 @@ from tests.support.testbed import Bed, BedSite
 IMAGE = "dms.local/base:1"
 SCRIPT = """
 set -e
-test "$(pwd)" = /work && test ! -e left-behind
-test run.sh -ot .env || exit 9
+test "$(pwd)" = /work && test ! -e left-behind && test ! -e .env
+test run.sh -ot .dmsignore || exit 9
 mkdir -p out/empty out/private
 printf %s "$TOKEN" | wc -c > out/length
 cat data/*.bin > out/private/all.bin
