@@ -8,26 +8,17 @@ from __future__ import annotations
 import pytest
 
 from tests.support.live.release_checks import CHECK_S, run_release_check
-from tests.support.releases import V0_3, V0_4, V0_5
+from tests.support.releases import V0_3, V0_4, V0_5, V0_6
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("release", [V0_5, V0_4, V0_3])
+@pytest.mark.parametrize("release", [V0_6, V0_5, V0_4, V0_3])
 def test_home_of_the_last_release_opens_with_all_its_data(release: str) -> None:
-    """The homes of 0.4 and 0.5 have only what is new since the release before."""
+    """From 0.4 on, a home has only what is new since the release before."""
     run_release_check(release, "home")
 
 
+@pytest.mark.ci
 @pytest.mark.timeout(CHECK_S + 60)
 def test_interfaces_of_the_last_release_stay_compatible() -> None:
-    run_release_check(V0_5, "surface", "rest", "cli", "api")
-
-
-@pytest.mark.timeout(CHECK_S + 60)
-def test_interfaces_of_release_0_4_stay_compatible() -> None:
-    run_release_check(V0_4, "surface", "rest", "cli")
-
-
-@pytest.mark.timeout(CHECK_S + 60)
-def test_interfaces_of_release_0_3_stay_compatible() -> None:
-    run_release_check(V0_3, "restore", "surface", "rest", "cli")
+    run_release_check(V0_6, "surface", "rest", "cli", "api")

@@ -34,7 +34,7 @@ from tests.support.multisite.updates import (
 )
 from tests.support.multisite.volumes import check_volumes_stay_apart
 from tests.support.people import Person
-from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, get_release_source
+from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL
@@ -42,7 +42,9 @@ from workers.executors.base import LABEL
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
 # These have the earlier protocol: they replace whole parts, and sign no statements.
 BEFORE_0_3 = (V0_1, V0_2)
-SOAK_0_1, SOAK_0_3, SOAK_0_4 = (pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_1, V0_3, V0_4))
+SOAK_0_1, SOAK_0_3, SOAK_0_4, SOAK_0_5 = (
+    pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_1, V0_3, V0_4, V0_5)
+)
 
 
 def only_with(*releases: object) -> pytest.MarkDecorator:
@@ -50,7 +52,7 @@ def only_with(*releases: object) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", releases, indirect=True, scope="module")
 
 
-@pytest.fixture(scope="module", params=[V0_2, SOAK_0_1, SOAK_0_3, SOAK_0_4, V0_5])
+@pytest.fixture(scope="module", params=[V0_2, SOAK_0_1, SOAK_0_3, SOAK_0_4, SOAK_0_5, V0_6])
 def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -24,7 +24,7 @@ from tests.support.multisite.services import (
     pin_to,
     wait_for_statuses,
 )
-from tests.support.releases import V0_2, V0_3, V0_4, V0_5, get_release_source
+from tests.support.releases import V0_2, V0_3, V0_4, V0_5, V0_6, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
@@ -91,7 +91,7 @@ class Work:
 
 
 @pytest.mark.parametrize(
-    "release", [V0_5, *(pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_4, V0_3, V0_2))]
+    "release", [V0_6, *(pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_5, V0_4, V0_3, V0_2))]
 )
 def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_path: Path) -> None:
     with create_testbed("--nodes", "3", "--release", f"{get_release_source(release)}:2") as bed:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.support.require import require
 
-V0_1, V0_2, V0_3, V0_4, V0_5 = "8546801", "5627d4a", "6d82045", "037e08d", "618cb864"
+V0_1, V0_2, V0_3, V0_4, V0_5, V0_6 = "8546801", "5627d4a", "6d82045", "037e08d", "618cb864", "07615f2f"
 
 
 def get_release_kit(release: str) -> Path:
