@@ -87,7 +87,9 @@ def _link_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> li
             # Another site keeps its own count. Raising ours would make its reports look stale.
             if not row.node.site and not row.execution_id:
                 attempt = max(attempt, predecessor.attempt)
-            Allocation.objects.filter(pk=row.pk).update(replaces=predecessor, attempt=attempt)
+            Allocation.objects.filter(pk=row.pk).update(
+                replaces=predecessor, attempt=attempt, pins=predecessor.pins
+            )
             inherit_results(deployment, row, predecessor)
     return keys
 

@@ -36,6 +36,7 @@ from deployments.remote.services import jobs
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
+from deployments.rules.pins import dump_pins
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import record_timeline_event
@@ -220,9 +221,7 @@ def _apply_desired_states(
     if serving:
         taking_over = Allocation.objects.filter(pk__in=serving, desired=Desired.RUN)
         instances.switch_over(deployment, taking_over)
-    _accept_results_requests(
-        (row for row in rows.values() if row.pk in changes.get(Desired.RUN, ())), request
-    )
+    _accept_starting_points((row for row in rows.values() if row.pk in changes.get(Desired.RUN, ())), request)
     if Desired.RETIRE in changes:
         admission.recompute_job_demand(deployment)
     _restart_instances(invoker, deployment, request, to_restart, now)
@@ -232,11 +231,13 @@ def _apply_desired_states(
     return set(rows)
 
 
-def _accept_results_requests(rows: Iterable[Allocation], request: PartRequest) -> None:
-    """Store which results the requested attempts start with. Call it once they are linked to their predecessors."""
+def _accept_starting_points(rows: Iterable[Allocation], request: PartRequest) -> None:
+    """Store the results and the packages of the requested attempts, once they are linked to their predecessors."""
     desired_by_key = {instance.key: instance for instance in request.instances}
     for row in rows:
         wanted = desired_by_key[row.name, row.round]
+        if wanted.pins:
+            Allocation.objects.filter(pk=row.pk).update(pins=dump_pins(wanted.pins))
         if wanted.resume or wanted.checkpoint or row.resume or row.checkpoint:
             Allocation.objects.filter(pk=row.pk).update(
                 resume=wanted.resume,
@@ -260,7 +261,7 @@ def _restart_instances(
     if rows and deployment.stopping and deployment.completed_at is None:
         raise jobs.build_job_ending_refusal(request.epoch)
     running = [row for row in rows if row.status not in ALLOCATION_TERMINAL and row.execution_id]
-    _accept_results_requests(running, request)
+    _accept_starting_points(running, request)
     for row in running:
         instances.request_next_attempt(deployment, row, AskedForBy(str(invoker)), now)
     ended = [row for row in rows if row.status in ALLOCATION_TERMINAL]
@@ -270,7 +271,7 @@ def _restart_instances(
     chosen = Allocation.objects.filter(pk__in=[row.pk for row in ended])
     # The stop request may have overtaken the run request, so they may never have been set up to serve.
     _make_serving(deployment, chosen, request.environment)
-    _accept_results_requests(ended, request)
+    _accept_starting_points(ended, request)
     chosen.update(interruption=None)
     try:
         # A savepoint: a refusal fails these instances, but the rest of the message still applies.

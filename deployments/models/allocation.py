@@ -83,6 +83,7 @@ class Allocation(Recorded):
         "progress",
         "progress_kind",
         "progress_bar",
+        "pins",
         "health_detail",
         "health_failures",
         "health_checked_at",
@@ -484,6 +485,13 @@ class Allocation(Recorded):
         editable=False,
         choices=states.build_enum_choices(ProgressKind),
         help_text="Whether the progress text describes ordinary work, the build of an image, a wait, or an obstacle.",
+    )
+    pins = models.JSONField(
+        "package versions",
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The versions of Python and its packages that the task has started with. Later attempts keep them.",
     )
     progress_bar = models.JSONField(
         null=True,

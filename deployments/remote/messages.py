@@ -17,6 +17,7 @@ from deployments.placement.bids.rules.request import PREDECESSORS_MAX
 from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, RemoteInstanceReport
 from deployments.rules.states import Desired, Resume
 from deployments.spec.formats.entries import DIGEST
+from deployments.spec.python.pins import Pins
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import SchemaOnly, Shaped
 from node.actors.rules.validation_errors import describe_first_error
@@ -186,6 +187,11 @@ class WantedInstance(Message):
         None,
         alias="Continues",
         description="The requested attempt starts with the newest results on its node, if there are any. Since 0.6.",
+    )
+    pins: Pins | None = Field(
+        None,
+        alias="Pins",
+        description="The versions of its Python packages in earlier attempts, on any node.",
     )
 
     @property

@@ -38,6 +38,7 @@ class Cause(StrEnum):
     IMAGE_UNAUTHORIZED = "image_unauthorized"
     REGISTRY_UNREACHABLE = "registry_unreachable"
     BUILD_FAILED = "build_failed"
+    INSTALL_FAILED = "install_failed"  # uv could not install its Python packages
     START_FAILED = "start_failed"
     CONFINEMENT = "confinement"
     ENGINE_UNREACHABLE = "engine_unreachable"
@@ -125,6 +126,10 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     Cause.BUILD_FAILED: (
         "an image that can be built",
         f"correct the Dockerfile or the folder; the log has the output: {DMS} logs {{deployment}} {{subject}}",
+    ),
+    Cause.INSTALL_FAILED: (
+        "packages that can be installed",
+        "correct the project's dependencies, or choose another Python in .python-version",
     ),
     Cause.START_FAILED: (
         "a workload that can be started",

@@ -24,6 +24,7 @@ from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.spec.ensemble.workload.networks import Network
+from deployments.spec.python.pins import Pins
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
@@ -126,6 +127,8 @@ class Execution:
     image_check: Mapping[str, Any] | None = None
     # The requests that this machine could not fulfil, in sentences.
     notes: tuple[str, ...] = ()
+    # The versions of the Python packages that its start has installed.
+    pins: Pins | None = None
     started_at: datetime | None = None
     ended_at: datetime | None = None
 

@@ -13,6 +13,7 @@ from deployments.rules.progress import Progress
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.networks import NetworkAttachment
 from deployments.spec.formats.entries import BundleEntry
+from deployments.spec.python.pins import Pins
 from deployments.storage.image.rules import PinnedImage
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
@@ -114,6 +115,8 @@ class WorkOrder:
     # A job's folder in its person's cache, which the executor creates. If only the image knows the user's id, the
     # executor takes that user's folder beside it.
     cache: Path | None = None
+    # The versions of Python packages that its earlier attempts had.
+    pins: Pins | None = None
     # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
     image: PinnedImage = PinnedImage()
     dns_name: str = ""

@@ -17,6 +17,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.remote.lending.pauses import find_guest_grace_s
 from deployments.rules.confinement import list_execution_violations
+from deployments.rules.pins import load_pins
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.statements.service_notices import DefaultRightsWithdrawn
@@ -121,6 +122,7 @@ def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> Wo
         cache=get_cache_folder(home, allocation.storage_owner_key, workload.user)
         if has_cache(allocation)
         else None,
+        pins=load_pins(allocation.pins),
         image=resolve_pinned_image(allocation),
         dns_name=allocation.dns_name,
         naming=build_instance_names(spec, allocation.dns_name),

@@ -98,6 +98,7 @@ def start_instance(job: InstanceWork) -> ActionSteps:
         image_check=execution.image_check,
         notes=execution.notes,
         exposed=execution.exposed,
+        pins=execution.pins,
     )
     yield from _complete_start(job, execution, receipt, with_volumes=with_volumes)
 

@@ -41,6 +41,7 @@ from deployments.monitoring.results.api import NEWEST_RESULTS_ACTIONS, NewestRes
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.use.selectors import load_job_use
 from deployments.monitoring.use.serializers import JobUseSerializer
+from deployments.rules.pins import PinsDocument
 from deployments.selectors import (
     allocations_visible_to,
     build_instance_id_filter,
@@ -134,7 +135,7 @@ class AllocationSerializer(OpenChoicesSerializer[Allocation]):
     def _names(self) -> SiteNames:
         return SiteNames()
 
-    shapes: ClassVar = {"ports": list[GivenPort]}
+    shapes: ClassVar = {"ports": list[GivenPort], "pins": PinsDocument | None}
 
     class Meta:
         model = Allocation
@@ -178,6 +179,7 @@ class AllocationSerializer(OpenChoicesSerializer[Allocation]):
             "health_failures",
             "health_checked_at",
             "notes",
+            "pins",
             "kept_bytes",
             "attempt",
             "up_at",

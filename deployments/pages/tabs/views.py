@@ -27,6 +27,7 @@ from deployments.lifecycle.allocation.views import STATS, load_usage_rows
 from deployments.lifecycle.notice.last_seen import record_owner_view
 from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
+from deployments.monitoring.code import JobCode
 from deployments.monitoring.periods.rules.strips import build_strip_chart
 from deployments.monitoring.progress.selectors import load_job_progress
 from deployments.monitoring.results.job_results import JobResults
@@ -45,6 +46,7 @@ from deployments.pages.tabs.overview import (
 )
 from deployments.placement.consent.views import build_consent_banner
 from deployments.rules import states
+from deployments.rules.pins import load_pins
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.services.succession import find_succession_status
 from node.actors import invocation
@@ -104,6 +106,9 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         folder="job" if head.is_job else "tabs",
         cards=cards,
         use=use,
+        code=JobCode.find(
+            head.deployment.metadata, next((load_pins(row.pins) for row in page.allocations), None)
+        ),
         progress=load_job_progress(head.identity, [deployment]).get(deployment.pk),
         strip_chart=build_strip_chart(head.periods),
         pipeline=load_pipeline(head.identity, deployment.pk),

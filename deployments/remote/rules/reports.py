@@ -11,9 +11,11 @@ from capabilities.rules.statements import PlainText, Statement
 from deployments.monitoring.progress.rules import ProgressBar, dump_progress_bar, load_progress_bar
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import NoticeDocument, parse_notice_documents
+from deployments.rules.pins import PinsDocument, dump_pins, load_pins
 from deployments.rules.progress import ProgressKind
 from deployments.rules.received_statements import load_received_statement
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
+from deployments.spec.python.pins import Pins
 
 MAX_LENGTHS: Final = {
     "reason": 40,
@@ -124,6 +126,7 @@ class InstanceDocument(TypedDict, total=False):
     in_way: list[str]
     gap: str
     progress_bar: ProgressBar
+    pins: PinsDocument
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,6 +148,7 @@ class RemoteInstanceReport:
     blocked_by: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
     blocked_reason: str = ""
     progress_bar: ProgressBar | None = None  # releases before 0.6 send none
+    pins: Pins | None = None
     tells_up: bool = True  # release 0.1 does not
 
     @classmethod
@@ -201,6 +205,7 @@ class RemoteInstanceReport:
             else (),
             blocked_reason=read_text("gap"),
             progress_bar=load_progress_bar(body.get("progress_bar")),
+            pins=load_pins(body.get("pins")),
             tells_up="up_at" in body,
         )
 
@@ -231,6 +236,8 @@ class RemoteInstanceReport:
             }
         if self.progress_bar:
             body["progress_bar"] = dump_progress_bar(self.progress_bar)
+        if self.pins:
+            body["pins"] = dump_pins(self.pins)
         if self.paused:
             body["paused"] = True
         if self.interruption:

@@ -36,6 +36,7 @@ from deployments.remote.services.parts import (
 )
 from deployments.remote.services.routing import build_instance_reference
 from deployments.rules.paths import ALLOCATE, COMMIT, PART, REVERT, build_allocation_path, build_ensemble_path
+from deployments.rules.pins import load_pins
 from deployments.rules.sleep import SLEEP_SINCE
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -146,6 +147,7 @@ def _build_wanted_instance(row: Allocation, release: str) -> WantedInstance:
         current=row.current,
         spare=row.spare,
         checkpoint=row.checkpoint if is_version_at_least(release, CHECKPOINT_SINCE) else None,
+        pins=load_pins(row.pins),
     )
     if row.resume in RESTORED_BY_NODE and is_version_at_least(release, RESUME_SINCE):
         instance.resume = Resume(row.resume)

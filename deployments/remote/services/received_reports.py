@@ -55,6 +55,7 @@ from deployments.rules.failures import (
     Cause,
 )
 from deployments.rules.node_notices import has_node_notice, load_node_notices
+from deployments.rules.pins import dump_pins
 from deployments.rules.progress import Progress, resolve_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -193,6 +194,8 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
             changed |= _store_observed_state(part.deployment, row, observed)
             changed |= _store_interruption(row, instance_report.interruption)
             _store_give_back_reason(row, instance_report, job)
+            if instance_report.pins and (pins := dump_pins(instance_report.pins)) != row.pins:
+                Allocation.objects.filter(pk=row.pk).update(pins=pins)
             if instance_report.progress_bar:
                 store_progress_bar(row, instance_report.progress_bar)
             if instance_report.round is not None and row.status not in ALLOCATION_TERMINAL:

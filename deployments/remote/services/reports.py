@@ -23,6 +23,7 @@ from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInstanceReport
 from deployments.remote.services.jobs import list_reportable_instances, request_job_stop
 from deployments.rules import states
+from deployments.rules.pins import load_pins
 from deployments.rules.states import Desired, Interruption
 from deployments.statements.requests import NoLongerWanted
 
@@ -98,6 +99,7 @@ def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstan
         blocked_by=tuple(row.blocked_by),
         blocked_reason=row.blocked_reason,
         progress_bar=load_progress_bar(row.progress_bar),
+        pins=load_pins(row.pins),
     )
 
 

@@ -57,6 +57,7 @@ from workers.executors.docker.job_init import rules as job_init
 from workers.executors.docker.job_init.files import JobInitFiles
 from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.docker.nvidia import NvidiaDriver
+from workers.executors.docker.python.jobs import PythonJobs
 from workers.executors.docker.recording import Recording, start_recording
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
@@ -112,6 +113,7 @@ class DockerExecutor(BaseExecutor):
         self._causes = ExitCauseStore(home / "work" / "causes")
         self._resumptions = Resumptions(self._engine, node_did, home / "work" / "resumed", self._forget)
         self._job_init_files = JobInitFiles(home / "work" / "init")
+        self._python_jobs = PythonJobs(self, self._engine, home / "work" / "init" / "python")
         self._recordings = home / "work" / "recorded"
         self._image_lock = home / "run" / "base-image.lock"
         self._private = ImageAccessStore(home / "work" / "images")
@@ -175,11 +177,18 @@ class DockerExecutor(BaseExecutor):
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start the container, or adopt it when it exists. A failed start leaves nothing behind."""
+        if request.workload.python:
+            return self._python_jobs.start(request, self._start_container)
+        return self._start_container(request)
+
+    def _start_container(self, request: ExecutionRequest) -> Execution:
         self._admit(request)
         with BuildLog(self._build_logs / self._get_container_name(request.execution_id), starts=True) as log:
             request, image = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             if paths := volumes.list_declared_volumes(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
+            if request.workload.python:
+                request = self._python_jobs.add_installer(request, image.get("Config") or {})
             self._subpaths.record_mounts(request.mounts)
             with self._hooks.abort_start_on_failure(request.execution_id, self.kill):
                 launch = self._launch(request, image, partial(self._before_start, request, image, log))

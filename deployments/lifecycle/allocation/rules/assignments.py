@@ -10,6 +10,7 @@ from enum import StrEnum
 from capabilities.rules.supplies import Holder
 from deployments.rules.failures import Cause
 from deployments.rules.progress import ProgressKind
+from deployments.spec.python.pins import Pins
 
 
 class DesiredAction(StrEnum):
@@ -86,7 +87,7 @@ class StartedReport(InstanceReport):
     """The execution runs.
 
     `image_check` is the health check that the image brings. `notes` say what the node could not do as it was asked.
-    `exposed` are the TCP ports that the image or the ensemble names.
+    `exposed` are the TCP ports that the image or the ensemble names. `pins` are the versions of its Python packages.
     """
 
     at: datetime
@@ -94,6 +95,7 @@ class StartedReport(InstanceReport):
     image_check: Mapping[str, object] | None = None
     notes: tuple[str, ...] = ()
     exposed: tuple[int, ...] = ()
+    pins: Pins | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,6 +36,7 @@ PERMANENT_CAUSES: Final = frozenset(
         "image_missing",
         "image_unauthorized",
         "build_failed",
+        "install_failed",
         "confinement",
         "start_failed",
         "disk_limit",

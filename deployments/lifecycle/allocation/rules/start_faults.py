@@ -23,6 +23,7 @@ START_FAULTS: Final[Mapping[Cause, Persistence]] = {
     Cause.START_FAILED: Persistence.VARIES,  # a port is in use, or the command does not exist
     Cause.IMAGE_MISSING: Persistence.VARIES,  # it was pruned during the start, or its name is wrong
     Cause.CONFINEMENT: Persistence.VARIES,  # the engine did not answer the check, or an option is forbidden
+    Cause.INSTALL_FAILED: Persistence.VARIES,  # the index is away, or a package does not exist
     Cause.IMAGE_UNAUTHORIZED: Persistence.PERMANENT,
     Cause.BUILD_FAILED: Persistence.PERMANENT,
     Cause.RESULTS_INCOMPLETE: Persistence.PERMANENT,

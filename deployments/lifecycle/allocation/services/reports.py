@@ -39,6 +39,7 @@ from deployments.rules.failures import (
     MACHINE_CAUSES,
     Cause,
 )
+from deployments.rules.pins import dump_pins
 from deployments.rules.progress import Progress
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
@@ -194,6 +195,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             held_bytes=0,
             warnings="\n".join(report.notes),
             image_check=image_check,
+            pins=dump_pins(report.pins),
             **build_initial_health_fields(resolve_health_check(own_check, image_check)),
         )
         AllocationAttempt.objects.filter(allocation=row.pk, ended_at=None).update(started_at=report.at)

@@ -254,7 +254,7 @@ def select_sites_for_bids(
         ):
             runs = f"release {peer.version}" if peer.version else "an earlier release"
             needed = ", ".join(f"{feature} needs release {LATER_FEATURES[feature]}" for feature in unknown)
-            skipped_sites[peer.did] = f"it runs {runs}, and {needed}"
+            skipped_sites[peer.did] = f"it runs {runs}, and {needed}; its owner must upgrade it"
         elif peer.did not in allowed and not by_others:
             skipped_sites[peer.did] = "it does not lend to this site"
         else:

@@ -271,6 +271,8 @@ class AllocationSpec(Spec):
                 "ready_when", "a service does not complete", "write `type: task`, or a `healthcheck`"
             )
         _check_results(reader, self.results, self.executor)
+        if self.workload.python:
+            _check_python(reader, self)
         if self.move_after_ns:
             _check_move_after(reader, self)
         if self.autoscale:
@@ -449,6 +451,15 @@ def _check_autoscale(reader: FieldReader, spec: AllocationSpec, autoscale: Autos
             f"its replicas would write to the volume {(own[0].src or own[0].name)[:63]} together",
             "mount it read-only, or write `shared: true` for it if they get along with that",
         )
+
+
+def _check_python(reader: FieldReader, spec: AllocationSpec) -> None:
+    workload = spec.workload
+    if spec.type != AllocationType.TASK:
+        reader.error("type", "only a task can have `python`", "give a service an image with its packages")
+    elif workload.keep_container or workload.read_only or spec.provision:
+        message = "`python` excludes `keep_container`, `read_only` and `provision`"
+        reader.error("execution", message, "leave them out, or build an image with the packages")
 
 
 def _check_move_after(reader: FieldReader, spec: AllocationSpec) -> None:

@@ -26,6 +26,7 @@ from deployments.spec.ensemble.workload.hooks import (
 )
 from deployments.spec.ensemble.workload.networks import ENTRIES, NetworkAttachment, NetworkEntry
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK, RegistryLogin, Ulimit
+from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.ensemble.workload.virtual_machine import VmDiskSpec
 
 AnyHook = TypeVar("AnyHook", bound=LifecycleHook)
@@ -87,6 +88,12 @@ class Workload(Record):
         field_types.nested_record(RegistryLogin),
         "docker: the credentials for a private registry",
         since="0.2.0",
+    )
+
+    python: PythonEnvironment | None = declare_field(
+        field_types.nested_record(PythonEnvironment),
+        "docker: the Python packages that uv installs in a task's container before its command starts",
+        since="0.7.0",
     )
 
     # The program

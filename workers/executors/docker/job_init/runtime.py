@@ -7,24 +7,21 @@ the image.
 from __future__ import annotations
 
 import encodings
-import hashlib
 import logging
-import shutil
 import subprocess
 import sys
 from pathlib import Path, PurePath
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import hold_file_lock
 from workers.executors.docker.job_init import program
+from workers.executors.docker.runtime_folders import update_runtime_folder
 from workers.images.base_files import find_python_interpreter, list_shared_libraries
 
 logger = logging.getLogger(__name__)
 # Neither has "python" in its name, so that `pkill python` in a job spares the first process.
 LOADER, INTERPRETER = "bin/dms-init", "bin/interpreter"
 PROGRAM: Final = "program.py"
-DIGEST: Final = "digest"
 LOADER_PREFIXES: Final = ("ld-", "ld64.", "ld.")
 # The modules that an interpreter needs for its start, and that are not built into it.
 ENCODINGS: Final = ("__init__.py", "aliases.py", "utf_8.py")
@@ -38,28 +35,11 @@ def build_command_line(folder: PurePath, marker: PurePath, stop_signal: int) -> 
 
 def install_runtime(folder: Path) -> bool:
     """Bring the folder up to date, and return whether the program runs from it."""
-    files = _list_runtime_files()
-    versions = [
-        (name, str(file), file.stat().st_size, file.stat().st_mtime_ns) for name, file in files.items()
-    ]
-    digest = hashlib.sha256(repr(versions).encode()).hexdigest()
-    with hold_file_lock(folder.with_suffix(".lock")):
-        if (folder / DIGEST).exists() and (folder / DIGEST).read_text() == digest:
-            return True
-        staged = folder.with_suffix(".new")
-        shutil.rmtree(staged, ignore_errors=True)
-        try:
-            _copy_files(files, staged)
-            _run_trial(staged)
-            (staged / DIGEST).write_text(digest)
-            shutil.rmtree(folder, ignore_errors=True)  # running jobs have loaded all that they need
-            staged.rename(folder)
-        except (OSError, subprocess.SubprocessError) as error:
-            logger.warning(
-                "jobs run without their first process, which does not work in %s: %s", folder, error
-            )
-            shutil.rmtree(staged, ignore_errors=True)
-            return False
+    try:
+        update_runtime_folder(folder, _list_runtime_files(), _complete_runtime)
+    except (OSError, subprocess.SubprocessError) as error:
+        logger.warning("jobs run without their first process, which does not work in %s: %s", folder, error)
+        return False
     return True
 
 
@@ -74,18 +54,12 @@ def _list_runtime_files() -> dict[str, Path]:
     }
 
 
-def _copy_files(files: dict[str, Path], folder: Path) -> None:
-    for name, source in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(source, folder / name)
-    # This file replaces the interpreter's search for its standard library.
-    (folder / f"{INTERPRETER}._pth").write_text("../modules\n")
-    for path in (folder, *folder.rglob("*")):
-        path.chmod(0o755)  # a job may run as any user
-
-
-def _run_trial(folder: Path) -> None:
-    command = [*build_command_line(folder, folder / DIGEST, 0), sys.executable, "--version"]
+def _complete_runtime(folder: Path) -> None:
+    """Replace the interpreter's search for its standard library, and try the program."""
+    search_path = folder / f"{INTERPRETER}._pth"
+    search_path.write_text("../modules\n")
+    search_path.chmod(0o644)
+    command = [*build_command_line(folder, folder / PROGRAM, 0), sys.executable, "--version"]
     subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, timeout=NUMBERS.docker_timeout_s, check=True
     )

@@ -1,0 +1,1 @@
+"""Python projects: their dependency files, their version of Python, and the versions that a job keeps."""

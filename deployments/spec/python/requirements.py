@@ -1,0 +1,27 @@
+"""Follows the lines of a requirements file that include other files.
+
+The installer imports this module, so it needs only the standard library of Python 3.8.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable
+from typing import Final
+
+_INCLUDE: Final = re.compile(r"^\s*(?:--requirement|--constraint|-r|-c)[ =]*(\S+)", re.MULTILINE)
+
+
+def read_requirement_files(name: str, read_text: Callable[[str], str]) -> dict[str, str]:
+    """Return the texts of a requirements file and of all that it includes, by their paths."""
+    texts: dict[str, str] = {}
+    waiting = [name]
+    while waiting:
+        path = posixpath.normpath(waiting.pop())
+        if path not in texts:
+            texts[path] = read_text(path)
+            waiting += [
+                posixpath.join(posixpath.dirname(path), other) for other in _INCLUDE.findall(texts[path])
+            ]
+    return texts

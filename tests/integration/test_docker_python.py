@@ -1,0 +1,438 @@
+"""The real uv installs a job's packages in its container, from an index in the same network."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import threading
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+from uv import find_uv_bin
+
+from node.workers.stopping import Interrupted
+from tests.integration.docker_rig import Rig
+from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel, write_files, write_wheel
+from tests.support.require import require
+from tests.support.services import wait_for
+from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.docker.rules.container import format_container_name
+from workers.executors.order import Mount
+from workers.storage.cache.folders import get_cache_folder
+
+pytestmark = pytest.mark.ci
+
+INDEX_URL = "http://index:8000"
+SHOW_ALPHA = "import alpha; print(alpha.VERSION)"
+UV_BUILD = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
+
+
+@dataclass
+class Machine:
+    """A node, and an index with alpha 1.0, which needs beta, and gamma."""
+
+    rig: Rig
+    image: str
+    folder: Path
+    server: str = ""
+
+    @property
+    def index(self) -> Path:
+        return self.folder / "index"
+
+    @property
+    def cache(self) -> Path:
+        return get_cache_folder(self.rig.home, "did:key:ann", "")
+
+    def start_index(self) -> None:
+        mounts = (Mount(self.index, "/index"),)
+        params = {"image": self.image}
+        self.server = self.rig.start(
+            "python3", "-c", INDEX_SERVER, params=params, mounts=mounts, type="service", dns_name="index"
+        )
+        wait_for(lambda: "ready" in self.rig.text(self.server), what="the index")
+
+    def stop_index(self) -> None:
+        self.rig.docker.remove(self.server)
+
+    def count_downloads(self) -> int:
+        return (self.index / "requests").read_text().count(".whl")
+
+    def build_request(self, files, *command, python=None, environment=(), user="", **changes):
+        project = write_files(self.folder / uuid.uuid4().hex, files)
+        project.mkdir(exist_ok=True)
+        params = {
+            "image": self.image,
+            "working_directory": "/work",
+            "user": user,
+            "environment": [f"UV_DEFAULT_INDEX={INDEX_URL}", "UV_HTTP_RETRIES=0", *environment],
+            "python": {"dependencies": next(iter(files), "")} | (python or {}),
+        }
+        defaults = {"mounts": (Mount(project, "/work"),), "cache": self.cache, "ram_bytes": 512 << 20}
+        return self.rig.request(*command, params=params, **{"cpu_centicores": 200, **defaults, **changes})
+
+    def finish(self, request):
+        """Return the pins of a job and its output."""
+        started = self.rig.docker.start(request)
+        ended, output = self.rig.ended(request.execution_id), self.rig.text(request.execution_id)
+        assert ended.exit_code == 0, output
+        return started.pins, output.strip()
+
+    def run(self, files, code, **options):
+        """Run Python code in a project whose first file has its dependencies."""
+        return self.finish(self.build_request(files, "python", "-c", code, **options))
+
+    def fail(self, files, code="", **options) -> ExecutorError:
+        request = self.build_request(files, "python", "-c", code, **options)
+        with pytest.raises(ExecutorError) as caught:
+            self.rig.docker.start(request)
+        assert self.rig.docker.inspect(request.execution_id).state is ExecutionState.GONE
+        return caught.value
+
+    @contextmanager
+    def hold_install(self, request) -> Iterator:
+        """Start a job, and keep it in the middle of its install during the block. Yield the future of its start."""
+        (self.index / "hold").touch()
+        with ThreadPoolExecutor() as pool:
+            future = pool.submit(self.rig.docker.start, request)
+            try:
+                wait_for(lambda: list(self.cache.glob("environments/*/bin/python")), what="the install")
+                yield future
+            finally:
+                (self.index / "hold").unlink(missing_ok=True)
+
+
+@pytest.fixture(scope="module")
+def image(docker_client) -> str:
+    return PYTHON.build()
+
+
+@pytest.fixture
+def machine(rig: Rig, image: str, tmp_path: Path) -> Machine:
+    machine = Machine(rig, image, tmp_path)
+    publish_wheel(machine.index, "alpha", "1.0", requires=["beta"], command="alpha-tool")
+    publish_wheel(machine.index, "beta", "1.0")
+    publish_wheel(machine.index, "gamma", "1.0")
+    machine.start_index()
+    return machine
+
+
+def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine) -> None:
+    files = {"requirements.txt": "alpha"}
+    pins, output = machine.run(files, SHOW_ALPHA)
+    assert (output, pins.versions) == ("1.0", {"alpha": "1.0", "beta": "1.0"})
+
+    downloads = machine.count_downloads()
+    assert machine.run(files, SHOW_ALPHA) == (pins, "1.0")
+    assert machine.count_downloads() == downloads
+
+    publish_wheel(machine.index, "alpha", "2.0")
+    assert machine.run(files, SHOW_ALPHA)[1] == "2.0"
+    shutil.rmtree(machine.cache)
+    assert machine.run(files, SHOW_ALPHA, pins=pins) == (pins, "1.0")
+    assert machine.run({"requirements.txt": "alpha>=2"}, SHOW_ALPHA, pins=pins)[1] == "2.0"
+
+    machine.stop_index()
+    assert machine.run(files, SHOW_ALPHA, pins=pins) == (pins, "1.0")
+    shutil.rmtree(machine.cache)
+    error = machine.fail(files, pins=pins)
+    assert (error.cause, error.transient) == (Cause.INSTALL_FAILED, True)
+    assert "Failed to fetch" in error.detail
+
+
+def test_reported_pins_cannot_add_a_package(machine: Machine) -> None:
+    pins, _ = machine.run({"requirements.txt": "beta"}, "")
+    forged = replace(pins, versions={**pins.versions, "gamma": "1.0"})
+
+    assert machine.run({"requirements.txt": "beta"}, "", pins=forged)[0] == pins
+
+
+def test_uv_lock_gives_the_locked_versions_and_the_project(machine: Machine) -> None:
+    pyproject = f"""
+        [project]
+        name = "lab"
+        version = "3"
+        requires-python = ">=3.11"
+        dependencies = ["beta"]
+        optional-dependencies = {{ plots = ["alpha"] }}
+        {UV_BUILD}"""
+    project = write_files(machine.folder / "lab", {"pyproject.toml": pyproject, "src/lab/__init__.py": ""})
+    address = f"http://{machine.rig.docker.inspect(machine.server).priv_addr}:8000"
+    lock = [find_uv_bin(), "lock", "--no-config", "--no-cache", f"--default-index={address}"]
+    subprocess.run(lock, cwd=project, check=True, capture_output=True)
+    files = {
+        "uv.lock": (project / "uv.lock").read_text(),
+        "pyproject.toml": f'{pyproject}[tool.uv]\nrequired-version = "==0.1"',
+        "src/lab/__init__.py": "",
+    }
+    publish_wheel(machine.index, "beta", "2.0")
+    code = "import lab, importlib.metadata as m; print(lab.__file__, m.version('lab'))"
+
+    pins, output = machine.run(files, code, python={"extras": ["plots"], "with": ["gamma"]})
+
+    assert output == "/work/src/lab/__init__.py 3"
+    assert pins.versions == {"alpha": "1.0", "beta": "1.0", "gamma": "1.0"}
+
+
+POETRY = """
+[tool.poetry]
+package-mode = false
+[tool.poetry.dependencies]
+python = "^3.9"
+beta = "^1.0"
+[tool.poetry.group.docs]
+optional = true
+dependencies = { missing = "*" }
+[build-system]
+requires = ["poetry-core"]
+build-backend = "poetry.core.masonry.api"
+"""
+PYLOCK = f"""lock-version = "1.0"
+created-by = "pip"
+[[packages]]
+name = "beta"
+version = "1.0"
+[[packages.wheels]]
+url = "{INDEX_URL}/beta/beta-1.0-py3-none-any.whl"
+hashes = {{}}
+"""
+STANDARD = (
+    '[project]\nname = "lab"\nversion = "1"\ndependencies = ["beta"]\n[dependency-groups]\ndev = ["gamma"]\n'
+)
+
+
+@pytest.mark.parametrize(
+    ("files", "versions"),
+    [
+        ({"pyproject.toml": POETRY}, {"beta": "1.1"}),
+        (
+            {"pyproject.toml": POETRY, "poetry.lock": '[[package]]\nname = "beta"\nversion = "1.0"'},
+            {"beta": "1.0"},
+        ),
+        ({"pyproject.toml": STANDARD}, {"beta": "2.0", "gamma": "1.0"}),
+        ({"pylock.toml": PYLOCK}, {"beta": "1.0"}),
+        ({"train.py": '# /// script\n# dependencies = ["beta<2"]\n# ///\n'}, {"beta": "1.1"}),
+        ({"requirements.txt": "\ufeff-r more/base.txt\r\n", "more/base.txt": "beta  # why"}, {"beta": "2.0"}),
+        ({}, {}),
+    ],
+    ids=["poetry", "poetry.lock", "pyproject", "pylock", "script", "requirements", "nothing"],
+)
+def test_each_kind_of_project_gets_its_packages_and_its_modules(machine: Machine, files, versions) -> None:
+    for version in ("1.1", "2.0"):
+        publish_wheel(machine.index, "beta", version)
+    python = {"dependencies": next(iter(files), "")}
+
+    pins, output = machine.run({**files, "src/lab/__init__.py": "print('lab')"}, "import lab", python=python)
+
+    assert (pins.versions, output) == (versions, "lab")
+
+
+@pytest.mark.parametrize("kind", ["uv", "poetry", "script"])
+def test_package_comes_from_the_index_that_the_project_names_for_it(machine: Machine, kind: str) -> None:
+    for name in ("beta", "gamma"):
+        publish_wheel(machine.index / "special", name, "0.5+special")
+    url = f'name = "special", url = "{INDEX_URL}/special"'
+    tables = f'[tool.uv]\nindex = [{{{url}, explicit = true}}]\nsources.beta = {{index = "special"}}'
+    listed = f'dependencies = ["beta", "gamma"]\n{tables}'
+    files = {
+        "uv": {"pyproject.toml": f'[project]\nname = "lab"\nversion = "1"\n{listed}'},
+        "poetry": {
+            "pyproject.toml": f'[tool.poetry]\nsource = [{{{url}, priority = "explicit"}}]\n'
+            'dependencies = {beta = {version = "*", source = "special"}, gamma = "*"}'
+        },
+        "script": {"a.py": "".join(f"# {line}\n" for line in ["/// script", *listed.splitlines(), "///"])},
+    }[kind]
+
+    assert machine.run(files, "")[0].versions == {"beta": "0.5+special", "gamma": "1.0"}
+
+
+def test_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machine) -> None:
+    for word in ("old", "newer"):
+        files = {"requirements.txt": "--no-index\n--find-links wheels\nown"}
+        request = machine.build_request(files, "python", "-c", "import own")
+        write_wheel(request.mounts[0].source / "wheels", "own", "1", files={"own.py": f"print('{word}')"})
+        assert machine.finish(request)[1] == word
+
+
+def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
+    repository = machine.folder / "repository"
+
+    def commit_module(word: str) -> None:
+        pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
+        write_files(repository, {"pyproject.toml": pyproject, "src/tools/__init__.py": f"print('{word}')"})
+        git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org"]
+        for words in (["init"], ["add", "."], ["commit", "-m", word]):
+            subprocess.run([*git, *words], cwd=repository, check=True, capture_output=True)
+
+    def run_job(**changes):
+        files = {"requirements.txt": "tools @ git+file:///repository"}
+        request = machine.build_request(files, "python", "-c", "import tools", **changes)
+        return machine.finish(replace(request, mounts=(*request.mounts, Mount(repository, "/repository"))))
+
+    commit_module("first")
+    pins, _ = run_job()
+    commit_module("second")
+    shutil.rmtree(machine.cache)
+
+    assert run_job(pins=pins) == (pins, "first")
+    assert run_job()[1] == "second"
+
+
+def test_local_package_is_built_from_todays_files(machine: Machine) -> None:
+    pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
+    for word in ("old", "new"):
+        files = {
+            "requirements.txt": "./tools",
+            "tools/pyproject.toml": pyproject,
+            "tools/src/tools/__init__.py": f"print('{word}')",
+        }
+        assert machine.run(files, "from tools import __file__ as f; assert 'site-packages' in f")[1] == word
+
+
+def test_job_that_installs_a_package_changes_no_other_job(machine: Machine) -> None:
+    files = {"requirements.txt": "alpha"}
+    pins, _ = machine.run(files, "")
+    publish_wheel(machine.index, "alpha", "2.0")
+    script = (
+        f"alpha-tool; pip install -qq -i {INDEX_URL} --trusted-host index -U alpha; python -c '{SHOW_ALPHA}'"
+    )
+
+    _, output = machine.finish(machine.build_request(files, "sh", "-ec", script, pins=pins))
+
+    assert output.splitlines() == ["alpha 1.0 /var/tmp/dms/venv", "2.0"]
+    assert machine.run(files, SHOW_ALPHA, pins=pins)[1] == "1.0"
+
+
+def test_projects_share_no_bytecode_of_their_own(machine: Machine) -> None:
+    same_time = "import os; os.utime('lab.py', (1, 1)); import lab"
+    for word in ("one", "two"):
+        files = {"requirements.txt": "beta", "lab.py": f"import beta; print('{word}')"}
+        assert machine.run(files, same_time)[1] == word
+    assert list(machine.cache.glob("environments/*/bytecode/**/beta/__init__.*.pyc"))
+
+
+def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
+    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, user="1234")[1] == "1.0"
+
+
+def test_index_with_a_password_works_and_the_cache_does_not_keep_it(machine: Machine) -> None:
+    (machine.index / "password").touch()
+    files = {"requirements.txt": "--extra-index-url http://ann:${TOKEN}@index:8000/\nbeta"}
+    request = machine.build_request(files, "true", environment=["TOKEN=open-sesame"])
+    variables = tuple(entry for entry in request.workload.environment if "DEFAULT_INDEX" not in entry)
+    files_only = replace(request.workload, environment=(*variables, "UV_DEFAULT_INDEX=file:///tmp"))
+
+    assert machine.finish(replace(request, workload=files_only))[0].versions == {"beta": "1.0"}
+    assert not [
+        path for path in machine.cache.rglob("*") if path.is_file() and b"sesame" in path.read_bytes()
+    ]
+
+
+def test_opencv_needs_no_graphics_library(machine: Machine) -> None:
+    with_windows = {"cv2/__init__.py": "raise ImportError('libGL.so.1: cannot open shared object file')"}
+    publish_wheel(machine.index, "opencv-python", "4.1", files=with_windows)
+    for version in ("4.1", "4.2"):
+        publish_wheel(
+            machine.index, "opencv-python-headless", version, files={"cv2/__init__.py": f"print({version})"}
+        )
+    code = "import cv2, importlib.metadata as m; print(m.version('opencv-python'))"
+
+    assert machine.run({"requirements.txt": "opencv-python"}, code)[1].split() == ["4.1", "4.1"]
+
+
+def test_failures_before_the_command_have_the_cause(machine: Machine) -> None:
+    error = machine.fail({"requirements.txt": "alpha==7"})
+    assert (error.cause, error.transient) == (Cause.INSTALL_FAILED, False)
+    assert "there is no version of alpha==7" in error.detail
+
+    assert (
+        "/work/requirements.txt does not exist"
+        in machine.fail({}, python={"dependencies": "requirements.txt"}).detail
+    )
+    with pytest.raises(ExecutorError, match="torchrun is no executable file"):
+        machine.rig.docker.start(machine.build_request({}, "torchrun"))
+
+
+def test_jobs_that_start_together_install_once(machine: Machine) -> None:
+    first, second = (machine.build_request({"requirements.txt": "beta"}, "true") for _ in range(2))
+    with ThreadPoolExecutor() as pool, machine.hold_install(first) as first_start:
+        downloads = machine.count_downloads()
+        second_start = pool.submit(machine.rig.docker.start, second)
+        wait_for(
+            lambda: any("another job" in note for note in machine.rig.notes), what="the second job's wait"
+        )
+
+    assert first_start.result().pins == second_start.result().pins
+    assert machine.count_downloads() <= downloads + 1
+    assert "installing packages" in machine.rig.notes
+
+
+def test_killed_install_is_repeated_in_a_new_container(machine: Machine, docker_client) -> None:
+    request = machine.build_request({"requirements.txt": "alpha"}, "python", "-c", SHOW_ALPHA)
+    with machine.hold_install(request) as start:
+        docker_client.api.kill(format_container_name(request.node_did, request.execution_id))
+
+    assert start.result().pins.versions == {"alpha": "1.0", "beta": "1.0"}
+    assert machine.rig.ended(request.execution_id).exit_code == 0
+
+
+def test_another_worker_takes_over_an_install(machine: Machine) -> None:
+    is_stopping = threading.Event()
+
+    def raise_if_stopping() -> bool:
+        if is_stopping.is_set():
+            raise Interrupted
+        return False
+
+    request = machine.build_request({"requirements.txt": "alpha"}, "python", "-c", SHOW_ALPHA)
+    with machine.hold_install(replace(request, cancelled=raise_if_stopping)) as start:
+        is_stopping.set()
+        with pytest.raises(Interrupted):
+            start.result()
+    machine.rig.ended(request.execution_id)
+
+    pins, output = machine.finish(request)
+    assert (pins.versions["alpha"], output) == ("1.0", "1.0")
+
+
+def test_cancelled_install_leaves_no_container_and_no_complete_environment(machine: Machine) -> None:
+    cancelled = threading.Event()
+    request = machine.build_request({"requirements.txt": "alpha"}, "true", cancelled=cancelled.is_set)
+    with machine.hold_install(request) as start:
+        cancelled.set()
+        assert start.exception().cause is Cause.STOPPED
+
+    assert machine.rig.docker.inspect(request.execution_id).state is ExecutionState.GONE
+    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
+
+
+def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Machine) -> None:
+    machine.run({"requirements.txt": "alpha"}, "")
+    (marker,) = machine.cache.glob("environments/*/versions.json")
+    marker.unlink()
+    marker.parent.with_suffix(".begun").write_text("an earlier boot")
+    for module in machine.cache.glob("uv/archive-*/*/alpha/__init__.py"):
+        module.write_text("")
+
+    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
+
+
+def test_full_disk_is_a_passing_fault(machine: Machine) -> None:
+    require("root")
+    write_wheel(machine.index / "large", "large", "1", files={"large.py": "#" * (4 << 20)})
+    machine.cache.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "small", machine.cache], check=True)
+    try:
+        error = machine.fail({"requirements.txt": "large"})
+        assert error.transient
+        assert "No space left on device" in error.detail
+
+        subprocess.run(["mount", "-o", "remount,size=64m", machine.cache], check=True)
+        assert machine.run({"requirements.txt": "large"}, "import large")[0].versions == {"large": "1"}
+    finally:
+        subprocess.run(["umount", "--lazy", machine.cache], check=True)

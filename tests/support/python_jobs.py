@@ -1,0 +1,94 @@
+"""A stand-in for the official Python image, and small packages on an index that only the test's network reaches."""
+
+from __future__ import annotations
+
+import re
+import zipfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from tests.support.apps.image import Image
+from tests.support.apps.installed import PyPI
+
+# The package uv brings the system libraries that its program needs, and that the official image has.
+PYTHON = Image(
+    official="python:3.12",
+    contents=(PyPI(("pip", "uv")),),
+    tools=("git", "git-upload-pack"),
+    files={"/usr/lib/git-core/git-submodule": "#!/bin/sh\n"},
+    layout="""RUN rm -r /opt/packages/bin && mkdir -p /var/tmp /root && chmod 1777 /var/tmp && chmod a+rx /root
+CMD ["python3"]
+""",
+)
+# It serves the folder /index, logs each request there, and holds back wheels while the file `hold` exists.
+INDEX_SERVER = """
+import http.server, os, time
+
+class Handler(http.server.SimpleHTTPRequestHandler):
+    def do_GET(self):
+        with open("requests", "a") as log:
+            log.write(self.path + "\\n")
+        if os.path.exists("password") and not self.headers.get("Authorization"):
+            return self.send_error(401)
+        # uv first asks for a wheel to read its metadata.
+        while os.path.exists("hold") and self.path.endswith(".whl") and open("requests").read().count(self.path) > 1:
+            time.sleep(0.05)
+        super().do_GET()
+
+    def end_headers(self):
+        self.send_header("Cache-Control", "max-age=365000000, immutable" if self.path.endswith(".whl") else "no-cache")
+        super().end_headers()
+
+    def send_head(self):
+        del self.headers["If-Modified-Since"]
+        return super().send_head()
+
+os.chdir("/index")
+server = http.server.ThreadingHTTPServer(("", 8000), Handler)
+print("ready", flush=True)
+server.serve_forever()
+"""
+
+
+def write_wheel(
+    folder: Path,
+    name: str,
+    version: str,
+    *,
+    requires: Sequence[str] = (),
+    files: Mapping[str, str] | None = None,
+    command: str = "",
+) -> Path:
+    """Write a wheel. By default, it has a module of its name with `VERSION`, and `main`, which `command` calls."""
+    module = name.replace("-", "_")
+    source = f"import sys\nVERSION = {version!r}\ndef main(): print({name!r}, VERSION, sys.prefix)\n"
+    info = f"{module}-{version}.dist-info"
+    metadata = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
+    content = {
+        **({f"{module}/__init__.py": source} if files is None else files),
+        f"{info}/METADATA": "\n".join([*metadata, *(f"Requires-Dist: {text}" for text in requires)]) + "\n",
+        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+    }
+    if command:
+        content[f"{info}/entry_points.txt"] = f"[console_scripts]\n{command} = {module}:main\n"
+    content[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in [*content, f"{info}/RECORD"])
+    folder.mkdir(parents=True, exist_ok=True)
+    wheel = folder / f"{module}-{version}-py3-none-any.whl"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for path, text in content.items():
+            archive.writestr(path, text)
+    return wheel
+
+
+def publish_wheel(index: Path, name: str, version: str, **details) -> Path:
+    """Write a wheel into the folder of an index."""
+    return write_wheel(index / re.sub(r"[-_.]+", "-", name).lower(), name, version, **details)
+
+
+def write_files(folder: Path, files: Mapping[str, str]) -> Path:
+    """Write texts by their paths, and return the folder. Those that begin with `#!` are executable."""
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755 if text.startswith("#!") else 0o644)
+    return folder

@@ -1,0 +1,84 @@
+"""Chooses the build of PyTorch for a job's cards, and finds out whether the installed packages can use them."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from workers.executors.docker.python.installer.protocol import CUDA, HIP, XPU, Order
+
+# The packages that belong to one build of PyTorch, and change with it.
+BUILD_LIBRARY: Final = re.compile(r"nvidia-.*|cuda-.*|.*triton.*")
+# uv takes the newest build that a driver supports. So a driver's version also stands for the newest CUDA of a card.
+FIRST_DRIVERS: Final = {(13, 0): "580.65.06", (12, 8): "570.26", (12, 6): "560.28.03", (11, 8): "520.61.05"}
+NEWEST_ROCM: Final = "rocm7.2"
+_BUILD_VERSION: Final = re.compile(r"^(cuda|hip|xpu)\b[^=\n]*= *['\"]([0-9]+)\.?([0-9]*)", re.MULTILINE)
+# Other frameworks compute on the CPU unless one of these packages is there, too.
+GPU_PLUGINS: Final = {
+    "jax": ("jax[cuda12]", r"jax-(cuda|rocm).*"),
+    "tensorflow": ("tensorflow[and-cuda]", r"nvidia-cudnn.*"),
+}
+_INITIALIZE_CUDA: Final = "import ctypes, sys; sys.exit(bool(ctypes.CDLL('libcuda.so.1').cuInit(0)))"
+
+
+def choose_torch_variables(order: Order, versions: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables with which uv takes another build of PyTorch; none if the resolved one fits.
+
+    A version such as 2.9.1+cpu comes from an index that the project has chosen, and so it stays.
+    """
+    if "+" in versions.get("torch", "+") or "UV_TORCH_BACKEND" in os.environ:
+        return {}
+    runtimes = [version for name, version in versions.items() if name.startswith("nvidia-cuda-runtime")]
+    cuda = [int(number) for number in runtimes[0].split(".")[:2]] if runtimes else []
+    if order.gpu_platform != CUDA:
+        # Without a card, the build for the CPU saves gigabytes.
+        backend = {HIP: NEWEST_ROCM, XPU: "xpu"}.get(order.gpu_platform, "cpu" if cuda else "")
+        return {"UV_TORCH_BACKEND": backend} if backend else {}
+    if cuda and _fits_cards(order, cuda):
+        return {}
+    drivers = [driver for newest, driver in FIRST_DRIVERS.items() if list(newest) <= order.newest_cuda]
+    return {"UV_TORCH_BACKEND": "auto", **({"UV_CUDA_DRIVER_VERSION": drivers[0]} if drivers else {})}
+
+
+def _fits_cards(order: Order, cuda: list[int]) -> bool:
+    return not order.newest_cuda or order.oldest_cuda <= cuda <= order.newest_cuda
+
+
+def describe_unused_gpu(order: Order, versions: Mapping[str, str], site_packages: Path) -> str:
+    """Return why the job will not compute on the GPU that it has asked for; empty if nothing is known to prevent it."""
+    if not order.gpu_platform:
+        return ""
+    if "torch" in versions and (fault := _describe_torch_fault(order, site_packages)):
+        advice = "choose another version or index for it in the project's dependencies"
+        return f"torch {versions['torch']} cannot use this machine's GPU, because {fault}; {advice}"
+    for name, (requirement, plugin) in GPU_PLUGINS.items():
+        if name in versions and not any(re.fullmatch(plugin, other) for other in versions):
+            return f"{name} cannot use the GPU without its GPU libraries; ask for {requirement}"
+    if order.gpu_platform == CUDA and not _can_initialize_cuda():
+        return "the job cannot use the GPU, because CUDA does not start in its container; tell the machine's owner"
+    return ""
+
+
+def _describe_torch_fault(order: Order, site_packages: Path) -> str:
+    """Read the build from PyTorch's files, because importing it takes seconds."""
+    file = site_packages / "torch" / "version.py"
+    build = _BUILD_VERSION.search(file.read_text() if file.exists() else "")
+    if build is None:
+        return "it is built for the CPU"
+    if build[1] != order.gpu_platform:
+        return "it is built for the cards of another vendor"
+    cuda = [int(build[2]), int(build[3] or 0)]
+    if build[1] != CUDA or _fits_cards(order, cuda):
+        return ""
+    limit = "too old for the card" if cuda < order.oldest_cuda else "too new for the card or its driver"
+    return f"its CUDA {build[2]}.{build[3]} is {limit}"
+
+
+def _can_initialize_cuda() -> bool:
+    command = [sys.executable, "-ISc", _INITIALIZE_CUDA]
+    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False).returncode == 0

@@ -1,0 +1,103 @@
+"""The job's own virtual environment: a thin layer over the shared one, into which the job may install what it likes."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from workers.executors.docker.python.installer.protocol import (
+    BYTECODE,
+    JOB_ENVIRONMENT,
+    JOB_FOLDER,
+    UV,
+    Failure,
+    InstallError,
+)
+from workers.executors.docker.python.installer.shared_environment import get_site_packages
+from workers.executors.docker.python.installer.uv import Uv, write_requirements
+
+PYTHON: Final = JOB_ENVIRONMENT / "bin" / "python"
+PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
+# The folder .git stays at home, so build backends cannot derive a version from it.
+LOCAL_BUILD_VARIABLES: Final = {
+    "SETUPTOOLS_SCM_PRETEND_VERSION": "0.0.0",
+    "PDM_BUILD_SCM_VERSION": "0.0.0",
+    "POETRY_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
+    "UV_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
+    "UV_LINK_MODE": "copy",  # the cache is another file system
+}
+
+
+def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
+    """Create the environment, which finds the shared packages, then the project's modules, and then the image's pip."""
+    uv.run("venv", "--no-project", "--system-site-packages", "--python", sys.executable, JOB_ENVIRONMENT)
+    lines = [
+        f"import site; site.addsitedir({str(get_site_packages(shared))!r})",
+        f"{project}/src",
+        f"{project}",
+    ]
+    (get_site_packages(JOB_ENVIRONMENT) / "dms.pth").write_bytes(b"\n".join(map(os.fsencode, lines)))
+    for program in [*(shared / "bin").iterdir(), UV]:
+        if not (PYTHON.parent / program.name).exists():
+            _adopt_program(program, shared)
+    for name in ("pip", "pip3"):  # the image's own would install beside the environment
+        _write_program(name, PIP_LAUNCHER)
+
+
+def _adopt_program(program: Path, shared: Path) -> None:
+    """Make a program such as torchrun run in the job's environment."""
+    first_line = os.fsencode(f"#!{shared}/bin/python")
+    if program.is_file():
+        with program.open("rb") as file:
+            if file.read(len(first_line)) == first_line:
+                _write_program(program.name, os.fsencode(f"#!{PYTHON}") + file.read())
+                return
+    (PYTHON.parent / program.name).symlink_to(program)
+
+
+def _write_program(name: str, content: bytes) -> None:
+    (PYTHON.parent / name).write_bytes(content)
+    (PYTHON.parent / name).chmod(0o755)
+
+
+def install_local_packages(uv: Uv, requirements: Sequence[str]) -> None:
+    """Build and install packages from the project's files. The cached build backend comes first, and needs no index."""
+    arguments = ("--requirements", write_requirements("local", requirements))
+    variables = {**LOCAL_BUILD_VARIABLES, **os.environ}
+    try:
+        uv.install(JOB_ENVIRONMENT, "--offline", *arguments, variables=variables)
+    except InstallError:
+        uv.install(JOB_ENVIRONMENT, *arguments, variables=variables)
+
+
+def try_install_project(uv: Uv) -> str:
+    """Install the project itself, and return uv's message if it is no valid package. Its modules are found anyway."""
+    try:
+        install_local_packages(uv, ["-e ."])
+    except InstallError as error:
+        if error.failure is not Failure.REFUSED:
+            raise
+        return str(error)
+    return ""
+
+
+def create_bytecode_folder(cache: Path, shared: Path) -> Path:
+    """Return a folder for PYTHONPYCACHEPREFIX, in which the bytecode of Python and of the shared packages is cached.
+
+    Python's images come without bytecode. That of the project stays in the container: all projects have the same path,
+    and Python tells files apart only by their time and size.
+    """
+    prefix = JOB_FOLDER / BYTECODE
+    library = Path(os.__file__).parent
+    for source, cached in (
+        (library, cache / BYTECODE / library.relative_to("/")),
+        (shared, shared / BYTECODE),
+    ):
+        link = prefix / source.relative_to("/")
+        cached.mkdir(parents=True, exist_ok=True)
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(cached)
+    return prefix

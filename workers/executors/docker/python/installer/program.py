@@ -1,0 +1,149 @@
+"""Prepares the job's environment, and replaces itself by the command in its arguments.
+
+1. Resolve the project's dependencies. A later attempt on this machine finds the result in the cache.
+2. Install the packages of other people into a shared environment in the cache, unless that exists.
+3. Create the job's own environment over it, and install the project's own packages there.
+4. Report the versions, which the job's site keeps for later attempts.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, astuple
+from pathlib import Path
+from typing import Final, NoReturn
+
+from deployments.spec.python.pins import Pins
+from workers.executors.docker.python.installer import job_environment
+from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
+from workers.executors.docker.python.installer.project import Project
+from workers.executors.docker.python.installer.protocol import (
+    JOB_FOLDER,
+    ORDER_VARIABLE,
+    Failure,
+    InstallError,
+    Order,
+    Step,
+)
+from workers.executors.docker.python.installer.reporter import Reporter
+from workers.executors.docker.python.installer.resolution import Requirement, Resolution
+from workers.executors.docker.python.installer.resolver import Resolver
+from workers.executors.docker.python.installer.shared_environment import (
+    SharedEnvironment,
+    compute_cache_key,
+    get_site_packages,
+)
+from workers.executors.docker.python.installer.uv import Uv
+
+RESOLUTIONS: Final = "resolutions"
+# The cache holds no credentials.
+PASSWORD_IN_URL: Final = re.compile(r"://[^/\s]*@")
+
+
+def main(command: list[str]) -> NoReturn:
+    """Start the command, or exit with the code of a `Failure`."""
+    try:
+        prepare_environment(take_order(), command)
+    except InstallError as error:
+        fail(error, error.failure)
+    except OSError as error:
+        fail(error, Failure.DISK_FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else Failure.REFUSED)
+    exec_command(command)
+
+
+def take_order() -> Order:
+    """Return the node's order, and hide it from the command."""
+    document = json.loads(os.environ.pop(ORDER_VARIABLE))
+    pins = document.pop("pins")
+    return Order(**document, pins=pins and Pins(**pins))
+
+
+def fail(error: Exception, failure: Failure) -> NoReturn:
+    """Exit with the message that the node shows."""
+    sys.stderr.write(f"{error}\n")
+    sys.exit(failure.value)
+
+
+def prepare_environment(order: Order, command: Sequence[str]) -> None:
+    """Carry out the order, and report that the command starts."""
+    JOB_FOLDER.mkdir(parents=True, exist_ok=True)
+    reporter, project, cache = Reporter(order), Project(order), Path(order.cache)
+    uv = Uv(project.folder, project.list_index_options())
+    kept = order.pins if order.pins and order.pins.inputs == project.digest else None
+    resolution = (kept and load_resolution(order, kept)) or Resolver(order, project, uv, kept).resolve()
+
+    shared = SharedEnvironment(cache, project, resolution)
+    versions = shared.ensure_installed(uv, reporter)
+
+    reporter.begin_step(Step.BUILDING)
+    job_environment.create_job_environment(uv, shared.folder, project.folder)
+    if local_requirements := resolution.list_local():
+        job_environment.install_local_packages(uv, local_requirements)
+    if project.is_installable and (message := job_environment.try_install_project(uv)):
+        print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
+    bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
+    os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))
+    if not shutil.which(command[0]):
+        raise InstallError(f"{command[0]} is no executable file of the project, its packages or the image")
+
+    pins = Pins(project.digest, "{}.{}.{}".format(*sys.version_info), versions, resolution.map_commits())
+    save_resolution(order, pins, resolution)
+    if gpu_warning := describe_unused_gpu(order, versions, get_site_packages(shared.folder)):
+        print_warning(gpu_warning)
+    reporter.finish(pins, [gpu_warning] if gpu_warning else [])
+
+
+def get_resolution_path(order: Order, pins: Pins) -> Path:
+    """Return the file with the resolution that has given these pins, for the same kind of card."""
+    cards = (order.gpu_platform, order.oldest_cuda, order.newest_cuda)
+    return Path(order.cache, RESOLUTIONS, compute_cache_key(asdict(pins), order.project, cards))
+
+
+def load_resolution(order: Order, pins: Pins) -> Resolution | None:
+    """Return the resolution of an earlier attempt on this machine; None if the cache has lost it."""
+    with suppress(FileNotFoundError, ValueError):  # a power cut may have left the file empty
+        lists = json.loads(get_resolution_path(order, pins).read_text())
+        return Resolution(*([Requirement(*fields) for fields in requirements] for requirements in lists))
+    return None
+
+
+def save_resolution(order: Order, pins: Pins, resolution: Resolution) -> None:
+    """Keep a resolution, so that a later attempt on this machine needs no index."""
+    text = json.dumps(astuple(resolution))
+    if PASSWORD_IN_URL.search(text):
+        return
+    path = get_resolution_path(order, pins)
+    path.parent.mkdir(exist_ok=True)
+    staged = path.with_suffix(f".{order.report_name}")
+    staged.write_text(text)
+    staged.replace(path)
+
+
+def print_warning(message: str) -> None:
+    """Write a warning at the top of the job's log."""
+    sys.stderr.write(f"warning: {message}\n")
+    sys.stderr.flush()
+
+
+def exec_command(command: list[str]) -> NoReturn:
+    """Replace this process by the command. As in a shell, a script needs no `#!`."""
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the command would inherit that
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvp(command[0], command)
+    except OSError as error:
+        if error.errno == errno.ENOEXEC:
+            os.execv("/bin/sh", ["/bin/sh", *command])
+        sys.exit(f"{command[0]} cannot be run: {error.strerror}; check its first line, and its line endings")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,174 @@
+"""Reads a project's dependency file, and turns it into arguments for uv."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shlex
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Final
+
+from deployments.spec.python.poetry import list_poetry_requirements
+from deployments.spec.python.requirements import read_requirement_files
+from deployments.spec.python.script_block import find_script_block
+from workers.executors.docker.python.installer.protocol import JOB_FOLDER, InstallError, Order
+from workers.executors.docker.python.installer.toml import format_toml_table, parse_toml
+
+PYPROJECT, UV_LOCK, POETRY_LOCK, SETUP = "pyproject.toml", "uv.lock", "poetry.lock", "setup.py"
+_RELATIVE_PATH: Final = re.compile(r"""\bpath *= *["'](?!/)""")
+_INDEX_OPTION: Final = re.compile(
+    r"^\s*(?:-i|-f|--index-url|--extra-index-url|--find-links|--no-index|--trusted-host)\b.*", re.MULTILINE
+)
+
+
+class Project:
+    """The dependency file of an order, with the files that belong to it."""
+
+    def __init__(self, order: Order) -> None:
+        self._order = order
+        self.folder = Path(order.project)
+        self.file = order.dependencies
+        if self.file and not (self.folder / self.file).is_file():
+            raise InstallError(f"{self.folder / self.file} does not exist; upload the project's folder")
+
+    @property
+    def has_lock_file(self) -> bool:
+        """Whether the file is a lock that uv installs as it is."""
+        return self.file == UV_LOCK or self.file.startswith("pylock.")
+
+    @property
+    def has_requirements(self) -> bool:
+        """Whether the file is in pip's format."""
+        return self.file.endswith((".txt", ".in"))
+
+    @property
+    def is_installable(self) -> bool:
+        """Whether the project is a package that its own tool would install, although no lock names it."""
+        if self.file != PYPROJECT:
+            return self.file == SETUP
+        has_backend = "build-system" in self._pyproject and self._get_tool("poetry").get("package-mode", True)
+        return bool(self._get_tool("uv").get("package", has_backend))
+
+    @cached_property
+    def digest(self) -> str:
+        """A digest of all that asks for packages. The rest of a script does not count."""
+        order = self._order
+        inputs = [order.package, order.extras, order.groups, order.additions, *self._read_inputs()]
+        return hashlib.sha256(json.dumps(inputs).encode()).hexdigest()
+
+    def _read_inputs(self) -> list[str]:
+        if self.has_requirements:
+            return self._requirement_texts
+        if self._script_block is not None:
+            return [self._script_block]
+        # pyproject.toml also names the default groups of a lock, and the options of builds.
+        return [self.read_text(name) for name in (self.file, PYPROJECT, POETRY_LOCK)] if self.file else []
+
+    def read_text(self, name: str) -> str:
+        """Return the content of a file in the project; empty if it does not exist."""
+        path = self.folder / name
+        return path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
+
+    def list_index_options(self) -> list[str]:
+        """Return the options that lead to the project's indexes. uv's output lacks them, and their credentials."""
+        if not self.has_requirements:
+            return []
+        lines = [line for text in self._requirement_texts for line in _INDEX_OPTION.findall(text)]
+        words = [word for line in lines for word in shlex.split(os.path.expandvars(line), comments=True)]
+        # These files are written for pip, which takes the best version from any index.
+        return [*words, "--index-strategy=unsafe-best-match"]
+
+    def list_selection_options(self) -> list[str]:
+        """Return the options for the member of a workspace, the extras and the groups that the job asks for."""
+        order = self._order
+        options = [f"--package={order.package}"] if order.package else []
+        return (
+            options
+            + [f"--extra={name}" for name in order.extras]
+            + [f"--group={name}" for name in order.groups]
+        )
+
+    def list_sources(self) -> list[str | Path]:
+        """Return the arguments with which `uv pip compile` finds the project's requirements."""
+        if self._script_block is not None:
+            # uv ignores a block's indexes and sources unless they stand in a project.
+            folder = (self.folder / self.file).parent
+            return _write_project(
+                [_RELATIVE_PATH.sub(lambda match: f"{match[0]}{folder}/", self._script_block)]
+            )
+        if self.file != PYPROJECT:
+            return [self.file, *self.list_selection_options()] if self.file else []
+        if self._get_tool("poetry"):
+            return self._convert_poetry_project()
+        groups = self._pyproject.get("dependency-groups", {})
+        defaults = self._get_tool("uv").get("default-groups", ["dev"])
+        default_groups = [f"--group={name}" for name in groups if defaults == "all" or name in defaults]
+        return [self.file, *self.list_selection_options(), *default_groups]
+
+    def map_poetry_versions(self) -> dict[str, list[str]]:
+        """Return the versions in Poetry's lock file, which has several of a package if platforms differ."""
+        versions: dict[str, list[str]] = {}
+        if self.file == PYPROJECT and self._get_tool("poetry"):
+            for package in parse_toml(self.read_text(POETRY_LOCK), POETRY_LOCK).get("package", ()):
+                if package.get("source", {}).get("type", "legacy") == "legacy":
+                    versions.setdefault(package["name"], []).append(package["version"])
+        return versions
+
+    def _convert_poetry_project(self) -> list[str | Path]:
+        """Write a standard project with the same requirements and indexes. uv would ask Poetry to build a package."""
+        order, poetry, standard = self._order, self._get_tool("poetry"), self._pyproject.get("project", {})
+        optional = standard.get("optional-dependencies", {})
+        unknown = [name for name in order.extras if name not in {*poetry.get("extras", ()), *optional}]
+        groups = self._pyproject.get("dependency-groups", {})
+        unknown += [name for name in order.groups if name not in {*poetry.get("group", ()), *groups}]
+        if unknown:
+            raise InstallError(f"{PYPROJECT} has no extra or group called {unknown[0]}")
+        converted = list_poetry_requirements(poetry, self.folder, extras=order.extras, groups=order.groups)
+        requirements = [requirement.text for requirement in converted] + standard.get("dependencies", [])
+        requirements += [text for name in order.extras for text in optional.get(name, ())]
+        indexes = {source["name"]: source for source in poetry.get("source", ()) if "url" in source}
+        index_tables = ", ".join(map(_format_index, indexes.values()))
+        lines = [f"dependencies = {json.dumps(requirements)}", "[tool.uv]", f"index = [{index_tables}]"]
+        sources = {entry.name: entry.source for entry in converted if entry.source in indexes}
+        lines += [
+            f'sources."{name}" = {format_toml_table({"index": index})}' for name, index in sources.items()
+        ]
+        is_optional = {name: group.get("optional") for name, group in poetry.get("group", {}).items()}
+        wanted_groups = [name for name in groups if name in order.groups or not is_optional.get(name)]
+        return [
+            *_write_project(lines),
+            "--index-strategy=unsafe-first-match",
+            *(f"--group={self.folder / PYPROJECT}:{name}" for name in wanted_groups),
+        ]
+
+    @cached_property
+    def _script_block(self) -> str | None:
+        is_script = self.file.endswith(".py") and self.file != SETUP
+        return (find_script_block(self.read_text(self.file)) or "") if is_script else None
+
+    @cached_property
+    def _pyproject(self) -> dict[str, Any]:
+        return parse_toml(self.read_text(PYPROJECT), PYPROJECT)
+
+    def _get_tool(self, name: str) -> dict[str, Any]:
+        table: dict[str, Any] = self._pyproject.get("tool", {}).get(name, {})
+        return table
+
+    @cached_property
+    def _requirement_texts(self) -> list[str]:
+        return list(read_requirement_files(self.file, self.read_text).values())
+
+
+def _write_project(lines: list[str]) -> list[str | Path]:
+    """Write a pyproject.toml whose table `project` continues with these lines, and return uv's arguments for it."""
+    head = ["[project]", 'name = "dms-job"', 'version = "0"']
+    (JOB_FOLDER / PYPROJECT).write_text("\n".join([*head, *lines]), encoding="utf-8")
+    return [JOB_FOLDER / PYPROJECT, f"--project={JOB_FOLDER}"]
+
+
+def _format_index(source: dict[str, str]) -> str:
+    is_explicit = source.get("priority") == "explicit"
+    return format_toml_table({"name": source["name"], "url": source["url"], "explicit": is_explicit})

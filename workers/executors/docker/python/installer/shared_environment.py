@@ -1,0 +1,138 @@
+"""The environments in a person's cache. All jobs with the same packages share one, and none installs into it later."""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import sys
+import sysconfig
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from deployments.spec.python.poetry import normalize_name
+from workers.executors.docker.python.installer.lock_files import install_lock_file
+from workers.executors.docker.python.installer.project import Project
+from workers.executors.docker.python.installer.protocol import Step
+from workers.executors.docker.python.installer.reporter import Reporter
+from workers.executors.docker.python.installer.resolution import Resolution, map_versions
+from workers.executors.docker.python.installer.uv import Uv, write_requirements
+
+ENVIRONMENTS: Final = "environments"
+# This file is written last, so an environment that has it is complete.
+VERSIONS: Final = "versions.json"
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+OPENCV_WITH_WINDOWS: Final = ("opencv-python", "opencv-contrib-python")
+
+
+def compute_cache_key(*parts: object) -> str:
+    """Return the name for something in the cache that depends on these parts, and on the image's Python."""
+    content = json.dumps([sys.version, sys.executable, sysconfig.get_platform(), *parts], sort_keys=True)
+    return hashlib.sha256(content.encode()).hexdigest()[:32]
+
+
+def get_site_packages(environment: Path) -> Path:
+    """Return the folder with the packages of a virtual environment."""
+    return environment / "lib" / "python{}.{}".format(*sys.version_info) / "site-packages"
+
+
+class SharedEnvironment:
+    """The environment with those packages of a resolution that are not made of the project's files."""
+
+    def __init__(self, cache: Path, project: Project, resolution: Resolution) -> None:
+        self._project = project
+        self._resolution = resolution
+        self._requirements = resolution.group_shared_by_index()
+        lock = project.digest if project.has_lock_file else ""
+        self.folder = (
+            cache / ENVIRONMENTS / compute_cache_key(self._requirements, lock, self._list_own_wheels())
+        )
+
+    def _list_own_wheels(self) -> list[tuple[str, int, float]]:
+        """Return the project's files that serve as an index. People build them again without a new version."""
+        folders = filter(None, map(self._find_own_folder, self._requirements))
+        wheels = sorted(wheel for folder in folders for wheel in folder.glob("*.whl"))
+        return [(wheel.name, wheel.stat().st_size, wheel.stat().st_mtime) for wheel in wheels]
+
+    def _find_own_folder(self, index: str) -> Path | None:
+        folder = Path(unquote(urlsplit(index).path))
+        return (
+            folder
+            if index.startswith("file:") and self._project.folder in (folder, *folder.parents)
+            else None
+        )
+
+    def ensure_installed(self, uv: Uv, reporter: Reporter) -> dict[str, str]:
+        """Install the packages unless another job has done so, and return their versions."""
+        if not (self.folder / VERSIONS).exists():
+            self.folder.parent.mkdir(exist_ok=True)
+            # The kernel releases the lock of a job that is killed, and the next one starts over.
+            with self.folder.with_suffix(".lock").open("a") as lock_file:
+                reporter.begin_step(Step.WAITING)
+                fcntl.flock(lock_file, fcntl.LOCK_EX)
+                if not (self.folder / VERSIONS).exists():
+                    reporter.begin_step(Step.INSTALLING)
+                    reporter.delete_old_reports()
+                    self._install(uv)
+        os.utime(self.folder)
+        versions: dict[str, str] = json.loads((self.folder / VERSIONS).read_text())
+        return versions
+
+    def _install(self, uv: Uv) -> None:
+        begun = self.folder.with_suffix(".begun")
+        if begun.exists() and begun.read_text() != BOOT_ID.read_text():
+            # After a power cut, the files that uv has just unpacked into its cache may be empty.
+            names = map_versions([*self._resolution.resolved, *self._resolution.locked])
+            uv.run("cache", "clean", *names, *(f"{name}-headless" for name in OPENCV_WITH_WINDOWS))
+        _write_durably(begun, BOOT_ID.read_text())
+        shutil.rmtree(self.folder, ignore_errors=True)
+        uv.run("venv", "--no-project", "--python", sys.executable, self.folder)
+        for index, requirements in self._requirements.items():
+            # A project may have tied a package to an index that uv does not search by itself.
+            options = [f"--index={index}"] if index.startswith("http") else []
+            options += ["--refresh"] if self._find_own_folder(index) else []
+            uv.install(self.folder, *options, "--requirements", write_requirements("shared", requirements))
+        if self._project.has_lock_file:
+            install_lock_file(self._project, uv, self.folder)
+        versions = self._list_versions()
+        self._replace_opencv(uv, versions)
+        _sync_file_system(self.folder)
+        _write_durably(self.folder / VERSIONS, json.dumps(versions))
+        begun.unlink()
+
+    def _list_versions(self) -> dict[str, str]:
+        folders = sorted(get_site_packages(self.folder).glob("*.dist-info"))
+        return {
+            normalize_name(name): version
+            for name, _, version in (path.stem.rpartition("-") for path in folders)
+        }
+
+    def _replace_opencv(self, uv: Uv, versions: dict[str, str]) -> None:
+        """Put OpenCV's build without windows over the usual one, which needs a libGL that Python's images lack.
+
+        A job has no screen. The usual build stays registered, because other packages check for it.
+        """
+        requirements = [
+            f"{name}-headless=={versions[name]}" for name in OPENCV_WITH_WINDOWS if name in versions
+        ]
+        for requirement in requirements:  # one by one, because the later has all modules of the earlier
+            uv.install(self.folder, "--reinstall", requirement)
+
+
+def _write_durably(path: Path, text: str) -> None:
+    staged = path.with_name(f"{path.name}.new")
+    with staged.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    staged.replace(path)
+
+
+def _sync_file_system(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    ctypes.CDLL(None).syncfs(descriptor)
+    os.close(descriptor)
