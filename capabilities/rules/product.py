@@ -6,6 +6,7 @@ one name to an environment. Standard library only.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,6 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 # The package `dmsweb-client` has only the command line and the Python API: see `dmsweb.client_package`.
 CLIENT_ONLY: Final = ROOT.name == "_bundled"
 INSTALLED: Final = CLIENT_ONLY or ROOT.name == "_rooms"
-DMS: Final = "dms" if INSTALLED else "./dms"
+DMS: Final = "dms" if INSTALLED or os.environ.get("DMSWEB_ON_PATH") else "./dms"
 MANAGE: Final = "python manage.py"
 DEFAULT_PORT: Final = 8765

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import os
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NoReturn, Self, TypedDict, Unpack, overload
 
@@ -21,20 +22,17 @@ from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
-from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
 from dmsweb.client.job_array import JobArray
-from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.machines import Machine, fetch_machines
+from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
     DISK,
     SingleTask,
-    allow_free_disk,
-    render_valid_ensemble,
-    upload_task_folder,
 )
 from dmsweb.client.submission import DeploymentOptions, Submitter
+from dmsweb.client.task_preparation import TaskInputs, prepare_task
 from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
 from dmsweb.home import Home
 from node.capability.rules.money import ABOVE_LIMIT
@@ -44,6 +42,10 @@ class RunOptions(TypedDict, total=False):
     """The keyword arguments of `Client.run` that a job and an array share."""
 
     name: str
+    project: bool
+    with_packages: str | Iterable[str]
+    extras: str | Iterable[str]
+    groups: str | Iterable[str]
     upload: StrPath | None
     include: StrPath | Iterable[StrPath]
     results: StrPath | Iterable[StrPath]
@@ -120,12 +122,12 @@ class Client:
         self._session.client.close()
 
     @overload
-    def run(self, image: str | None, command: Command = (), **options: Unpack[RunOptions]) -> Job: ...
+    def run(self, image: StrPath | None, command: Command = (), **options: Unpack[RunOptions]) -> Job: ...
 
     @overload
     def run(
         self,
-        image: str | None,
+        image: StrPath | None,
         command: Command = (),
         *,
         grid: Grid,
@@ -138,7 +140,7 @@ class Client:
     @overload
     def run(
         self,
-        image: str | None,
+        image: StrPath | None,
         command: Command = (),
         *,
         array: range | str,
@@ -150,10 +152,14 @@ class Client:
     @add_hints_to_refusals()
     def run(
         self,
-        image: str | None,
+        image: StrPath | None,
         command: Command = (),
         *,
         name: str = "",
+        project: bool = False,
+        with_packages: str | Iterable[str] = (),
+        extras: str | Iterable[str] = (),
+        groups: str | Iterable[str] = (),
         upload: StrPath | None = None,
         include: StrPath | Iterable[StrPath] = (),
         results: StrPath | Iterable[StrPath] = (),
@@ -186,22 +192,34 @@ class Client:
         retries: int | None = None,
         move_after: Duration | None = None,
     ) -> Job | JobArray:
-        """Submit a command, and return without waiting for it. With `image=None` it runs in a sandboxed process.
+        """Submit a script or a command, and return without waiting for it.
 
-        The command works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
+        A script, such as "train.py", stands in place of the image, and `command` has its arguments. It runs in a copy
+        of its project, with the project's packages. So does any other program with `project=True`.
+
+        With `image=None`, the command runs in a sandboxed process.
+        It works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
         `include` sends paths that would stay at home. `secrets` names variables of this process or the folder's `.env`.
         `grid` makes a task for each combination of its values, and `array` one for each index. The other arguments are
         the options of `dms run`; a duration is seconds, a timedelta, or a text such as "10m".
         """
-        arguments.require_booleans(own_machines=own_machines, queue=queue, accept_price=accept_price)
-        disk = arguments.parse_text("disk", disk)
-        folder = arguments.parse_upload(upload)
+        arguments.require_booleans(
+            project=project, own_machines=own_machines, queue=queue, accept_price=accept_price
+        )
+        disk, first_word = arguments.parse_text("disk", disk), arguments.parse_text("image", image)
+        folder, words = arguments.parse_upload(upload), arguments.split_command("command", command)
         if image is None and folder is not None:
             raise InvalidArgument("upload needs an image: a sandbox gets no files")
-        included = list_texts("include", include)
-        if included and folder is None:
-            raise InvalidArgument("include needs a folder to upload")
-        secret_values = read_secret_values(list_texts("secrets", secrets), folder)
+        script_options = ScriptOptions(
+            project,
+            list_texts("extras", extras),
+            list_texts("groups", groups),
+            list_texts("with_packages", with_packages),
+        )
+        script = ScriptRun.find([] if image is None else [first_word, *words], script_options, folder)
+        inputs = TaskInputs.collect(
+            script, folder, list_texts("include", include), list_texts("secrets", secrets)
+        )
         array_fields = None
         if grid is not None or array is not None:
             indices = arguments.format_indices(array, max_parallel)
@@ -221,8 +239,8 @@ class Client:
         )
         task = SingleTask(
             executor="process" if image is None else "docker",
-            image=arguments.parse_text("image", image),
-            command=arguments.split_command("command", command),
+            image=first_word,
+            command=words,
             entrypoint=arguments.split_command("entrypoint", entrypoint),
             name=arguments.parse_text("name", name),
             cpu=arguments.parse_number("cpu", cpu),
@@ -242,24 +260,13 @@ class Client:
             stop_timeout=arguments.parse_seconds("stop_timeout", stop_timeout),
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
+        submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
+        check_price = partial(submitter.check_price, own=own_machines, on=options.on)
         try:
-            render_valid_ensemble(task)
+            prepared = prepare_task(self._session, task, inputs, disk=disk, check_price=check_price)
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
-        selected = (
-            None
-            if folder is None
-            else prepare_upload(self._session, folder, task.build_upload_options(included))
-        )
-        if not disk:
-            task = allow_free_disk(self._session, task)
-        task = add_secrets(self._session, task, secret_values)
-        text = render_valid_ensemble(task)
-        submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
-        submitter.check_price(text, own=own_machines, on=options.on)
-        if selected is not None:
-            text = upload_task_folder(self._session, task, selected, disk=disk)
-        request = options.build_request() | {"Ensemble": text}
+        request = options.build_request() | {"Ensemble": prepared.ensemble}
         if array_fields is not None:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
         return self._submit_job(submitter, request)

@@ -6,7 +6,7 @@ import json
 import posixpath
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +24,7 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
+from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
 from deployments.spec.translate.project.interpolation import chain_variables
 from dmsweb.client.files.repository import RepositoryUpload
@@ -73,6 +74,8 @@ class SingleTask:
     results: Sequence[str] = ()
     fresh_results: bool = False
     move_after: float | None = None
+    python: PythonEnvironment | None = None
+    metadata: Mapping[str, str] = field(default_factory=dict)
 
     def build_ensemble(self) -> dict[str, Any]:
         """Return the ensemble. Raises ShorthandError if a port, volume or variable cannot be read."""
@@ -82,6 +85,8 @@ class SingleTask:
             execution["image"] = self.image
         if self.pull:
             execution["pull_policy"] = self.pull
+        if self.python:
+            execution[PYTHON] = self.python.document()
         if self.entrypoint:
             execution["entrypoint"] = list(self.entrypoint)
         if self.command:
@@ -128,7 +133,10 @@ class SingleTask:
             node["ports"] = [parse_port_option(text) for text in self.ports]
         return {
             "version": "V1",
-            "metadata": {"name": self.name or derive_job_name(" ".join([self.image, *self.command]))},
+            "metadata": {
+                "name": self.name or derive_job_name(" ".join([self.image, *self.command])),
+                **self.metadata,
+            },
             "allocations": {SINGLE_JOB_NAME: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
@@ -282,14 +290,18 @@ def render_valid_ensemble(task: SingleTask) -> str:
     return text
 
 
+def fetch_site_release(session: SiteSession) -> str:
+    """Return the site's release; empty if it does not say."""
+    with suppress_missing_or_forbidden():
+        return str(session.get("/me/").get("release", ""))
+    return ""
+
+
 def allow_free_disk(session: SiteSession, task: SingleTask) -> SingleTask:
     """Return a task for which no disk size was given. It may use the free disk, unless its site is too old."""
     if task.sleep_after:  # a service keeps its files, so it keeps a fixed limit
         return task
-    release = ""
-    with suppress_missing_or_forbidden():
-        release = session.get("/me/").get("release", "")
-    if is_version_at_least(release, FREE_DISK_SINCE):
+    if is_version_at_least(fetch_site_release(session), FREE_DISK_SINCE):
         return replace(task, uses_free_disk=True)
     session.output.log(
         f"the site runs a release before {FREE_DISK_SINCE}, so the job may write only {DISK}; --disk gives it more"

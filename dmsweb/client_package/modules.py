@@ -24,6 +24,7 @@ DEPENDENCIES: Final = {
     "cronsim": "cronsim",
     "cryptography": "cryptography",
     "nacl": "pynacl",
+    "packaging": "packaging",
     "pathspec": "pathspec",
     "pydantic": "pydantic",
     "pydantic_core": "pydantic",

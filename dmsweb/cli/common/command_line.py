@@ -34,6 +34,10 @@ class PassthroughCommand(DmsCommand):
         """Return how many words that are no options stand before the command."""
         return 1
 
+    def begins_command(self, so_far: SplitArguments, rest: Sequence[str]) -> bool:
+        """Say whether the command begins at `rest[0]`, although a name could stand there."""
+        return False
+
     def translate_option(self, so_far: SplitArguments, rest: Sequence[str]) -> list[str]:
         """Return the words that stand for the option `rest[0]`."""
         return [rest[0]]
@@ -54,6 +58,8 @@ class PassthroughCommand(DmsCommand):
             if rest[0].startswith("-") and rest[0] != "-":
                 rest[:1] = self.translate_option(arguments, rest)
                 _take_option(arguments, rest, takes_value)
+            elif self.begins_command(arguments, rest):
+                break
             elif len(arguments.names) < (self.count_positionals(arguments) if names is None else names):
                 arguments.names.append(rest.pop(0))
             else:

@@ -1,13 +1,30 @@
-"""The lines of `show` about a job's results, and about what it uses."""
+"""The lines of `show` about a job's code and results, and about what it uses."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
+from deployments.monitoring.code import JobCode
+from deployments.spec.python.pins import Pins
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_count, format_relative_time
+
+
+def print_job_code(
+    out: Output, metadata: Mapping[str, str], allocations: Sequence[answers.Allocation]
+) -> None:
+    """Print the commit of a script's project, and the versions of its packages."""
+    pins = next(filter(None, (allocation.get("pins") for allocation in allocations)), None)
+    if (code := JobCode.find(metadata, Pins(**pins) if pins else None)) is None:
+        return
+    if code.commit:
+        out.print_line(f"Git commit: {code.commit[:10]}" + (", with changes" if code.has_changes else ""))
+    if code.pins:
+        packages = ", ".join(f"{name} {version}" for name, version in code.pins.versions.items())
+        out.print_line(f"Python {code.pins.python} with {packages or 'no packages'}")
 
 
 def print_job_results(out: Output, results: answers.ResultsSummary | None) -> None:

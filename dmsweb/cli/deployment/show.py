@@ -15,7 +15,7 @@ from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, Giv
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.job_resources import print_job_results, print_job_use
+from dmsweb.cli.deployment.job_resources import print_job_code, print_job_results, print_job_use
 from dmsweb.cli.deployment.metrics import print_metrics
 from dmsweb.cli.deployment.periods import fetch_periods, print_periods
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
@@ -218,6 +218,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 name = _format_service_name(allocation)
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
+        print_job_code(out, document.get("metadata", {}), document["allocations"])
         print_job_results(out, document.get("results"))
         print_job_use(out, document.get("use"))
         print_metrics(out, document.get("metrics"))

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import click
 
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments
+from dmsweb.client.script.command import is_script_form
 from node.machine.rules.executors import get_abilities
 
 _LETTERS = re.compile(r"-[dit]+")
@@ -22,6 +23,13 @@ class RunCommand(PassthroughCommand):
         executor = so_far.values.get("--executor")
         has_image = not executor or get_abilities(executor).uses_container_images
         return 1 if has_image and not so_far.values.get("--service") else 0
+
+    def begins_command(self, so_far: SplitArguments, rest: Sequence[str]) -> bool:
+        """Say whether a script stands in place of the image. The options after it are its own."""
+        has_upload = "--upload" in so_far.values
+        return not so_far.names and (
+            "--project" in so_far.options or is_script_form(rest, has_upload=has_upload)
+        )
 
     def translate_option(self, so_far: SplitArguments, rest: Sequence[str]) -> list[str]:
         """Write the t of -it as --tty. A -t that stands apart from -i is the deadline if a number follows."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from capabilities.rules.legacy_text import mentions_killed_process
 from capabilities.rules.product import DMS
+from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
 from dmsweb.cli.common.output import format_reason_line
@@ -45,7 +46,7 @@ def explain_failure(
     has_run = bool(instances) and instances[0]["exit_code"] is not None
     if remedy := explain_local_image(session, document, instances):
         output.report_problem(remedy)
-    elif not has_run:
+    elif not has_run and not (instances and instances[0]["reason"] == Cause.INSTALL_FAILED):
         output.report_problem(document["reason"] or "failed")
         for line in dict.fromkeys(map(format_reason_line, document["reasons"])):
             output.log(f"  - {line}")

@@ -11,7 +11,6 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.command import ShellOperatorError, split_plain_command
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.shorthand import ShorthandError
@@ -31,24 +30,23 @@ from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.outcome import EXIT_DMS_ERROR
 from dmsweb.cli.run.schedule import submit_schedule, timing_options
+from dmsweb.cli.run.script_options import script_options
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results import ResultMapping, ResultsDownloader
-from dmsweb.client.files.selection.upload import SelectedUpload
-from dmsweb.client.files.upload import prepare_upload
-from dmsweb.client.job_secrets import add_secrets, read_secret_values
+from dmsweb.client.job_secrets import add_secrets
+from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
     CPU,
     DISK,
     RAM,
     SingleTask,
-    allow_free_disk,
     dump_escaped_ensemble,
     escape_placeholders,
     resolve_env_options,
-    upload_task_folder,
 )
 from dmsweb.client.submission import DeploymentOptions
+from dmsweb.client.task_preparation import PreparedTask, TaskInputs, prepare_task
 from node.machine.rules.executors import get_abilities
 
 STANDALONE_OPTIONS = frozenset(
@@ -56,17 +54,19 @@ STANDALONE_OPTIONS = frozenset(
     | {"stop_timeout", "fresh_results", "move_after", "on"}
 )
 CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
+SCRIPT_OPTIONS = frozenset({"project", "additions", "extras", "groups"})
 SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 
 
 @cli_command(
     "run",
-    help="Run one command, show its log and return its exit code: run IMAGE CMD..., or without Docker "
-    "run --executor process CMD..., or as a service of a compose project: run --service NAME CMD... The command "
-    "begins at the first word after the image that is neither an option nor the value of one.",
+    help="Run one command, show its log and return its exit code: run SCRIPT ARGS... with the script's project and "
+    "its packages, run IMAGE CMD..., without Docker run --executor process CMD..., or as a service of a compose "
+    "project run --service NAME CMD... All words after a script are its own. After an image, the command begins at "
+    "the first word that is neither an option nor the value of one.",
     cls=RunCommand,
 )
-@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[IMAGE]")
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[SCRIPT | IMAGE]")
 @click.option(
     "--service",
     default="",
@@ -256,6 +256,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     help="Scale to zero: run it detached, as a service that frees its capacity after this idle time, such as 30m. "
     "The next request, ssh or forward wakes it with its files. What was in its memory is lost.",
 )
+@script_options
 @after_options
 @array_options
 @timing_options
@@ -287,6 +288,7 @@ def run(
     ram: str | None,
     memory: str | None,
     tty: bool,
+    script_options: ScriptOptions,
     after: dict[str, object],
     array: ArrayOptions | None,
     times: dict[str, str],
@@ -319,16 +321,16 @@ def run(
         raise click.UsageError("--timeout cannot be used with a terminal")
     if folder is not None and not get_abilities(executor).receives_files:
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
-    if include and folder is None and not service:
-        raise click.UsageError("--include needs --upload")
-    result_mappings = [ResultMapping.parse(text) for text in results]
-    image, command = ("", words) if service else _split_image_and_command(words, executor)
     feeds_stdin = not (detach or array) and has_input()
     if feeds_stdin and not get_abilities(executor).receives_files:
         feeds_stdin = False
         if is_input_ready():
             session.output.log("standard input stays here: a sandbox gets none")
     try:
+        takes_image = not service and get_abilities(executor).uses_container_images
+        script = ScriptRun.find(words, script_options, folder) if takes_image else None
+        image, command = ("", words) if service or script else _split_image_and_command(words, executor)
+        result_mappings = list(map(script.map_result if script else ResultMapping.parse, results))
         task = SingleTask(
             executor=executor,
             image=image,
@@ -344,12 +346,7 @@ def run(
             disk=disk or DISK,
             **options,
         )
-        text = dump_escaped_ensemble(task.build_ensemble())
-        secret_values = read_secret_values(secrets, folder)
-    except (ShorthandError, InvalidArgument) as error:
-        raise click.UsageError(str(error)) from None
-    upload = None
-    try:
+        inputs = TaskInputs.collect(script, folder, include, secrets)
         downloader = (
             ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
         )
@@ -362,25 +359,23 @@ def run(
                 submit_one_off,
             )
 
-            task = add_secrets(session, task, secret_values)
+            prepared = PreparedTask(dump_escaped_ensemble(task.build_ensemble()))
+            task = add_secrets(session, task, inputs.secret_values)
             payload |= _build_one_off_fields(task) | {"Service": service, "NoDependencies": no_deps}
             if times:
                 schedule_one_off(session, payload | times, deployment, files, include=include, yes=yes)
                 return
             key = submit_one_off(session, payload, deployment, files, include=include, yes=yes)["EnsembleID"]
         else:
-            parse_ensemble(text).require_ensemble()
-            if folder is not None:
-                upload = prepare_upload(session, folder, task.build_upload_options(include))
-            if not disk:
-                task = allow_free_disk(session, task)
-            task = add_secrets(session, task, secret_values)
-            text = dump_escaped_ensemble(task.build_ensemble())
-            yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)
-            if upload is not None:
-                text = upload_task_folder(session, task, upload, disk=disk)
+
+            def check_price(ensemble: str) -> None:
+                nonlocal yes
+                yes = confirm_price(session, ensemble, yes=yes, own=own_machines, on=on)
+
+            prepared = prepare_task(session, task, inputs, disk=disk, check_price=check_price)
+            payload |= {"Ensemble": prepared.ensemble}
             if array is not None:
-                submitted_array = submit_array_request(session, payload | {"Ensemble": text}, array, yes=yes)
+                submitted_array = submit_array_request(session, payload, array, yes=yes)
                 if detach:
                     print_submitted_array(session, submitted_array)
                     return
@@ -388,11 +383,9 @@ def run(
                     follow_new_array(session, submitted_array, array, timeout_s=timeout, remove=remove)
                 )
             if times:
-                submit_schedule(session, payload | times | {"Ensemble": text}, yes=yes)
+                submit_schedule(session, payload | times, yes=yes)
                 return
-            accepted = call_with_price_confirmation(
-                session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes
-            )
+            accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
             print_inherited_publications(session, accepted)
             key = accepted["EnsembleID"]
         if detach:
@@ -408,13 +401,20 @@ def run(
         # A job with results or a GPU may be days of work, which a closed terminal must not end.
         has_gpus = session.deployment(key)["needed"].get("gpus") if service else parse_gpus(task.gpus)
         stop_policy = StopPolicy.NOT_HANGUP if result_mappings or has_gpus else StopPolicy.ALL
-        watcher = RunWatcher(session, key, timeout, feeder, downloader, tty=tty, stop_policy=stop_policy)
+        watcher = RunWatcher(
+            session,
+            key,
+            timeout,
+            feeder,
+            downloader,
+            tty=tty,
+            stop_policy=stop_policy,
+            logs_start=bool(script),
+        )
         code = watcher.follow_until_exit(remove)
-        if isinstance(upload, SelectedUpload) and (
-            hint := upload.explain_missing_paths(watcher.failure_output)
-        ):
+        for hint in prepared.explain_failure(watcher.failure_output) if watcher.failure_output else ():
             session.output.log(f"hint: {hint}")
-    except InvalidArgument as error:
+    except (ShorthandError, InvalidArgument) as error:
         raise click.UsageError(str(error)) from None
     except Refusal as refusal:
         if session.json:
@@ -433,6 +433,8 @@ def _validate_option_placement(service: str, executor: str) -> None:
             reason = "the service decides that" if service else "it needs --service"
             raise click.UsageError(f"{option.opts[0]} cannot be used here: {reason}")
         in_sandbox = not get_abilities(executor).has_container_options
+        if is_set and option.name in SCRIPT_OPTIONS and (service or in_sandbox):
+            raise click.UsageError(f"{option.opts[0]} works only with a script: {DMS} run train.py")
         if is_set and (
             (option.name == "tty" and in_sandbox)
             or (option.name in CONTAINER_OPTIONS and (service or in_sandbox))
@@ -484,6 +486,7 @@ def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str
         return "", words
     if not words:
         raise click.UsageError(
-            f"the image is missing: {DMS} run IMAGE -- CMD..., or without Docker {DMS} run --executor process -- CMD..."
+            f"the script or the image is missing: {DMS} run train.py, {DMS} run IMAGE -- CMD..., "
+            f"or without Docker {DMS} run --executor process -- CMD..."
         )
     return words[0], words[1:]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from contextlib import suppress
 
 from dmsweb.cli.common.listing import WIDTH
@@ -12,6 +13,8 @@ from dmsweb.cli.common.output import Output, replace_control_characters
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.client import answers
 from dmsweb.client.instances import format_machine_name
+
+QUICK_START_S, LOG_EVERY_S = 3.0, 15.0
 
 
 class StartProgress:
@@ -22,6 +25,7 @@ class StartProgress:
         self._machine = ""
         self._line = ""
         self._has_output = self._is_line_open = False
+        self._next_log_at = time.monotonic() + QUICK_START_S
         self._lock = threading.RLock()
 
     def show(self, reason: str, allocation: answers.Allocation | None) -> None:
@@ -31,6 +35,17 @@ class StartProgress:
             return
         self._show_machine(allocation)
         self._draw((allocation["progress"] or "starting") if allocation["status"] == "pending" else "")
+
+    def log_start(self, allocation: answers.Allocation) -> None:
+        """Without a terminal: name the machine, and now and then the step of a start that takes long."""
+        self._show_machine(allocation)
+        if (
+            allocation["status"] == "pending"
+            and allocation["progress"]
+            and time.monotonic() > self._next_log_at
+        ):
+            self._next_log_at = time.monotonic() + LOG_EVERY_S
+            self.log(allocation["progress"])
 
     def _show_machine(self, allocation: answers.Allocation) -> None:
         """Name the machine, unless it is the same as before."""

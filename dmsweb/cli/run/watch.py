@@ -84,6 +84,7 @@ class RunWatcher:
     """Follows one job to its end. The first signal stops the job, and a further Ctrl-C stops following it.
 
     SIGTERM and SIGHUP often come twice, from `timeout` or a shell, so their repeats do not count.
+    With `logs_start`, the machine and the slow steps of the start are printed without a terminal, too.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class RunWatcher:
         *,
         tty: bool = False,
         stop_policy: StopPolicy = StopPolicy.ALL,
+        logs_start: bool = False,
     ) -> None:
         self._session = session
         self._key = key
@@ -106,6 +108,7 @@ class RunWatcher:
         self._awaits_terminal = tty
         self._stop_policy = stop_policy
         self._at_terminal = sys.stderr.isatty() and not session.json
+        self._logs_start = logs_start and not session.json
         self._progress = StartProgress(session.output)
         self._output = CommandOutput(self._progress, collects=session.json)
         # The person who started the command gets every byte, also its secrets.
@@ -178,6 +181,8 @@ class RunWatcher:
         instance = next(iter(snapshot.current_instances), None)
         if self._at_terminal and not self._waiting.reason:
             self._progress.show(snapshot.deployment["reason"], instance)
+        elif self._logs_start and instance:
+            self._progress.log_start(instance)
         if status == RUNNING and instance and not self._has_printed_ports:
             self._has_printed_ports = True
             for port in instance["ports"]:

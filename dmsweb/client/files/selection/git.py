@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 import subprocess
-from dataclasses import replace
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Final
@@ -41,6 +42,39 @@ def load_top_scope(folder: Path) -> GitScope:
 def find_nested_scope(top: Path, folder: str) -> GitScope | None:
     """Return the scope of a submodule or another repository below `top`; None if the folder is none."""
     return replace(_load_scope(top / folder), root=folder) if _find_git_folder(top / folder) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """The commit that a folder has checked out."""
+
+    id: str
+    has_changes: bool
+
+
+def read_commit(folder: Path, is_sent: Callable[[str], bool]) -> Commit | None:
+    """Return a folder's commit; None outside a repository. A new file is a change only if it travels."""
+    status = (
+        "status",
+        "--porcelain=v2",
+        "--branch",
+        "--no-ahead-behind",
+        "--no-renames",
+        "--untracked-files=no",
+    )
+    records = _run_git(folder, "-c", "core.fsmonitor=", "--no-optional-locks", *status, "-z", ".")
+    commit = records[0].removeprefix("# branch.oid ") if records else ""
+    if not commit.isalnum():  # such as "(initial)"
+        return None
+    has_changes = any(not record.startswith("#") for record in records)
+    return Commit(commit, has_changes or any(map(is_sent, _list_untracked(folder))))
+
+
+def _list_untracked(folder: Path) -> list[str]:
+    options = ("--others", "--exclude-standard", "--directory", "--no-empty-directory")
+    return [
+        path.rstrip("/") for path in _run_git(folder, "-c", "core.fsmonitor=", "ls-files", "-z", *options)
+    ]
 
 
 def _load_scope(root: Path) -> GitScope:

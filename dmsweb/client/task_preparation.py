@@ -1,0 +1,87 @@
+"""The steps between the options of `run` and its ensemble, which the command line and the Python API share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.selection.upload import SelectedUpload
+from dmsweb.client.files.upload import prepare_upload
+from dmsweb.client.job_secrets import add_secrets, read_secret_values
+from dmsweb.client.script.script_run import ScriptRun, require_script_support
+from dmsweb.client.session import SiteSession
+from dmsweb.client.single_task import SingleTask, allow_free_disk, render_valid_ensemble, upload_task_folder
+
+
+@dataclass(frozen=True, slots=True)
+class TaskInputs:
+    """What a task takes from this computer. `folder` may be the address of a repository."""
+
+    script: ScriptRun | None
+    folder: Path | str | None
+    include: Sequence[str]
+    secret_values: Mapping[str, str]
+
+    @classmethod
+    def collect(
+        cls,
+        script: ScriptRun | None,
+        upload: Path | str | None,
+        include: Sequence[str],
+        secrets: Sequence[str],
+    ) -> TaskInputs:
+        """Return the inputs for the options of `run`. Raises InvalidArgument."""
+        folder = script.folder if script else upload
+        return cls(script, folder, include, read_secret_values(secrets, folder))
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedTask:
+    """The ensemble of a task whose files and secrets the site has."""
+
+    ensemble: str
+    script: ScriptRun | None = None
+    upload: SelectedUpload | None = None
+
+    def explain_failure(self, output: str) -> list[str]:
+        """Return hints for the job that has failed with this output."""
+        missing_paths = self.upload.explain_missing_paths(output) if self.upload else ""
+        hints = [missing_paths] if missing_paths else []
+        return hints + (self.script.explain_failure("" if hints else output) if self.script else [])
+
+
+def prepare_task(
+    session: SiteSession,
+    task: SingleTask,
+    inputs: TaskInputs,
+    *,
+    disk: str,
+    check_price: Callable[[str], object],
+) -> PreparedTask:
+    """Send a task's inputs to the site. All that can be refused comes before the upload, also its price.
+
+    `disk` is the size that the person has named, if any. Raises ShorthandError, InvalidArgument or Refusal.
+    """
+    script, upload = inputs.script, None
+    if inputs.include and inputs.folder is None:
+        raise InvalidArgument("--include needs a script or --upload")
+    task = script.complete_task(task) if script else task
+    render_valid_ensemble(task)
+    if inputs.folder is not None:
+        options = task.build_upload_options(inputs.include)
+        upload = prepare_upload(
+            session, inputs.folder, script.complete_upload_options(options) if script else options
+        )
+    if script and isinstance(upload, SelectedUpload):
+        require_script_support(session)
+        task = replace(task, metadata=script.describe_commit(upload))
+    if not disk:
+        task = allow_free_disk(session, task)
+    task = add_secrets(session, task, inputs.secret_values)
+    ensemble = render_valid_ensemble(task)
+    check_price(ensemble)
+    if upload is not None:
+        ensemble = upload_task_folder(session, task, upload, disk=disk)
+    return PreparedTask(ensemble, script, upload if isinstance(upload, SelectedUpload) else None)
