@@ -1,7 +1,7 @@
 """Train a small network to tell the arms of a spiral apart. Replace the data and the model with your own.
 
 The training continues from out/checkpoint.pt. On the same kind of hardware, it ends with the same weights however
-often it was interrupted. Delete the folder `out` to start over.
+often it was interrupted.
 """
 
 import os

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
+from tests.support.apps.science import PYTORCH
 from tests.support.deployments.metrics_folder import MetricsFolder
 from tests.support.engine import connect_to_engine
-from tests.support.live.training import IMAGE
+from tests.support.live.training import PACKAGES
 
 pytestmark = pytest.mark.timeout(900)
+IMAGE = replace(PYTORCH, contents=(PACKAGES,))
 # The first run crashes in its third epoch. The loss is the step, plus 100 in the second run.
 TRAINING = """
 import contextlib, json, pathlib, lightning, torch

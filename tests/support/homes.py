@@ -252,9 +252,9 @@ def pool_homes(lender_count: int, settings: Mapping[str, str]) -> Iterator[Homes
 
 
 @contextmanager
-def pool_homes_behind_routers(kinds: str, settings: Mapping[str, str]) -> Iterator[Homes]:
+def pool_homes_behind_routers(kinds: str, settings: Mapping[str, str], *options: str) -> Iterator[Homes]:
     """Yield a laptop and its lenders in these kinds of homes, pooled with the README's commands."""
-    with _start_computers(settings, "--homes", kinds) as homes:
+    with _start_computers(settings, "--homes", kinds, *options) as homes:
         for lender in homes.lenders:
             lender.site.cli("machines", "onboard")
             pool_sites(lender.site, homes.laptop.site)

@@ -95,6 +95,7 @@ def test_example_ends_with_the_weights_of_an_undisturbed_run(
 
 def test_lightning_continues_after_a_shutdown(homes: Homes, tmp_path: Path) -> None:
     shutil.copy(Path(__file__).with_name("lightning_training.py"), tmp_path / "train.py")
+    (tmp_path / "requirements.txt").write_text("lightning\n")
     with open_terminal(homes.laptop, tmp_path, *read_readme_command()) as terminal:
         job_id = homes.wait_for_job()
         first = homes.wait_for_attempt(job_id)

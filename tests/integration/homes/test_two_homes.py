@@ -1,4 +1,4 @@
-"""The README's commands run a job in another home, on machines that have only the programs which it asks for.
+"""The README's commands train the example in another home, on machines that have only the programs which it asks for.
 
 The other modules here have the longer cases.
 """
@@ -6,14 +6,26 @@ The other modules here have the longer cases.
 from __future__ import annotations
 
 import os
+import re
+import shutil
 from pathlib import Path
 
 import pytest
 
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import find_supervisor_pid
-from tests.support.connections import pool_sites
-from tests.support.testbed import BedSite, create_testbed
+from tests.support.homes import open_terminal, pool_homes_behind_routers
+from tests.support.live.training import (
+    EXAMPLE,
+    PYTHON_WITH_WHEELS,
+    README_SCRIPT,
+    copy_image,
+    install_card,
+    read_readme_command,
+)
+from tests.support.testbed import BedSite
+
+TRAINING_S = 400
 
 
 def list_visible_programs(site: BedSite, *names: str) -> set[str]:
@@ -25,19 +37,29 @@ def list_visible_programs(site: BedSite, *names: str) -> set[str]:
 
 
 @pytest.mark.ci
-@pytest.mark.timeout(300)
-def test_job_with_upload_and_results_runs_in_another_home(tmp_path: Path) -> None:
-    (tmp_path / "input").write_text("from the laptop")
-    with create_testbed("--homes", "nat,symmetric", "--bare") as bed:
-        laptop, lender = bed.sites
-        assert list_visible_programs(lender, "sh", "nft", "busybox", "redis-server", "git", "dnsmasq") == {
-            "sh",
-            "nft",
-        }
-        lender.cli("machines", "onboard")
-        pool_sites(lender, laptop)
+@pytest.mark.timeout(600)
+def test_readme_trains_the_example_in_another_home(tmp_path: Path) -> None:
+    project = shutil.copytree(
+        EXAMPLE, (tmp_path / README_SCRIPT).parent, ignore=shutil.ignore_patterns("out")
+    )
+    with pool_homes_behind_routers("nat,symmetric", {}, "--bare") as homes:
+        (lender,) = homes.lenders
+        copy_image(lender, PYTHON_WITH_WHEELS)
+        install_card(lender, tmp_path / "gpus")
+        programs = list_visible_programs(
+            lender.site, "sh", "nft", "busybox", "redis-server", "git", "dnsmasq"
+        )
+        assert programs == {"sh", "nft"}
 
-        files = ("--upload", str(tmp_path), "--results", f"output:{tmp_path / 'output'}")
-        laptop.cli("run", *files, "dms.local/base:1", "cp", "input", "output")
+        with open_terminal(homes.laptop, tmp_path, *read_readme_command(README_SCRIPT)) as terminal:
+            assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
+            output = terminal.screen.read_text()
+        shown = homes.laptop.site.cli("show", homes.wait_for_job()).stdout
 
-    assert (tmp_path / "output").read_text() == "from the laptop"
+    assert output.count("running on ") == 1
+    assert "finished: out/model.pt" in output
+    assert (project / "out/model.pt").stat().st_size > 0
+    # The card is simulated, and so the index has only the build for the CPU.
+    for text in (output, shown):
+        assert "cannot use this machine's GPU, because it is built for the CPU" in text
+    assert re.search(r"Python 3\.[\d.]+ with .*torch 2\.", shown)

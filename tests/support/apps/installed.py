@@ -105,6 +105,18 @@ class PyPI(Installed):
 
 
 @dataclass(frozen=True)
+class Wheels(Installed):
+    """The wheels of packages and of all that they need, for this machine's Python."""
+
+    place = "opt/wheels"
+    packages: tuple[str, ...]
+    python: str = sys.implementation.cache_tag
+
+    def fill(self, folder: Path) -> None:
+        install(folder, sys.executable, "-m", "pip", "download", "--only-binary=:all:", *self.packages)
+
+
+@dataclass(frozen=True)
 class HubModel(Installed):
     """A language model as the client of Hugging Face keeps it."""
 

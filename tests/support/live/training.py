@@ -9,37 +9,43 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.support.apps.image import make_compile_line
-from tests.support.apps.installed import TORCH, PyPI
-from tests.support.apps.science import PYTORCH, UNUSED_OF_TORCH
+from tests.support.apps.image import Image
+from tests.support.apps.installed import TORCH, PyPI, Wheels
+from tests.support.apps.science import UNUSED_OF_TORCH
 from tests.support.engine import connect_to_engine
 from tests.support.gpus.machines import RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
 from tests.support.homes import Attempt, Computer, Homes
 from tests.support.programs import PATIENCE_S
+from tests.support.python_jobs import PYTHON
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 
-EXAMPLE = ROOT / "examples/training"
-# The image slows every training down, so that the unchanged example lasts as long as the test needs it.
-SLOW_STEPS = """
-import os, time
-from torch.optim.optimizer import register_optimizer_step_post_hook
-register_optimizer_step_post_hook(lambda *_: os.path.exists("/tmp/finish") or time.sleep(0.03))
-"""
+README_SCRIPT = "examples/training/train.py"
+EXAMPLE = (ROOT / README_SCRIPT).parent
 PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
-IMAGE = replace(
-    PYTORCH,
-    contents=(PACKAGES,),
-    files={"/opt/packages/sitecustomize.py": SLOW_STEPS},
-    layout=f"{make_compile_line('lightning', 'torch._dynamo')}\n{PYTORCH.layout}",
+# Python's image, with a folder of wheels in the place of the index.
+PYTHON_WITH_WHEELS = replace(
+    PYTHON,
+    contents=(*PYTHON.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
+    files={"/etc/uv/uv.toml": 'no-index = true\nfind-links = ["/opt/wheels"]\n'},
+)
+# This slows every training down, so that the unchanged example lasts as long as the test needs it.
+SLOW_STEPS = """
+import importlib.util, os, time
+if importlib.util.find_spec("torch"):
+    from torch.optim.optimizer import register_optimizer_step_post_hook
+    register_optimizer_step_post_hook(lambda *_: os.path.exists("/tmp/finish") or time.sleep(0.03))
+"""
+SLOW_PYTHON = replace(
+    PYTHON_WITH_WHEELS, files={**PYTHON_WITH_WHEELS.files, "/opt/packages/sitecustomize.py": SLOW_STEPS}
 )
 
 
-def read_readme_command() -> list[str]:
+def read_readme_command(script: str = "train.py") -> list[str]:
     """Return the README's `run` for a terminal in the project's folder, which may be a copy of the example."""
-    command = re.search(r"\./dms (run .*? train\.py)$", (ROOT / "README.md").read_text(), re.M | re.S)[1]
-    return shlex.split(command.replace("\\\n", "").replace("--upload examples/training", "--upload ."))
+    command = re.search(rf"\./dms (run .*) {README_SCRIPT}$", (ROOT / "README.md").read_text(), re.M)[1]
+    return [*shlex.split(command), script]
 
 
 def read_readme_output() -> str:
@@ -48,12 +54,12 @@ def read_readme_output() -> str:
     return shown.replace("...\n", "")
 
 
-def copy_image(lender: Computer) -> None:
-    """Give the lender the image under the README's name. The machine's own engine keeps it between runs."""
+def copy_image(lender: Computer, image: Image = SLOW_PYTHON) -> None:
+    """Give the lender the image under its official name. The machine's own engine keeps it between runs."""
     with closing(connect_to_engine()) as engine:
         engine.api.timeout = lender.engine.api.timeout = PATIENCE_S
-        (image,) = lender.engine.images.load(engine.images.get(IMAGE.build()).save())
-    image.tag(PYTORCH.official)
+        (loaded,) = lender.engine.images.load(engine.images.get(image.build()).save())
+    loaded.tag(image.official)
 
 
 def list_card_statuses(lender: Computer) -> list[str]:
