@@ -68,7 +68,8 @@ def pack(folder, keep):
         later = {}
         if hasattr(packed, "for_image"):
             later = {"dated": not packed.for_image, "owned": packed.owned, "for_image": packed.for_image}
-        scan(place, keep, ignored=packed.ignored, **later)
+        ignored = packed.ignored if __name__ == "__main__" else packed.selection
+        scan(place, keep, ignored=ignored, **later)
     return text
 
 if __name__ == "__main__":
