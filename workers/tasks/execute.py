@@ -25,6 +25,7 @@ from workers.runner.free_disk import enforce_free_disk
 from workers.runner.sync import get_local_runner, get_node_runner
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively
+from workers.storage.cache.maintenance import clear_caches_if_disk_is_short
 from workers.storage.dataset.copies import clean_dataset_copies
 from workers.storage.files.cleanup import clean_file_stores_if_due
 from workers.storage.files.snapshot_folders import remove_ended_snapshots
@@ -124,6 +125,7 @@ def disks() -> None:
     with reconciliation.log_and_suppress("measuring volumes on", node.name):
         VOLUME_METER.sweep(node)
     with reconciliation.log_and_suppress("deleting unused files on", node.name):
+        clear_caches_if_disk_is_short(node)
         remove_ended_snapshots(node)
         clean_file_stores_if_due()
         clean_dataset_copies(node)

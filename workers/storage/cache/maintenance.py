@@ -47,6 +47,13 @@ def maintain_caches(node: Node, shortfall_bytes: int = 0) -> int:
     return freed_bytes
 
 
+def clear_caches_if_disk_is_short(node: Node) -> None:
+    """Keep the owner's reserve free. Work that was promised the space of unused caches may write it within seconds."""
+    disk = measure_disk_at(settings.DMS_HOME.root)
+    if disk.free_bytes < disk.reserve_bytes:
+        maintain_caches(node)
+
+
 def _find_expiry(cache: Volume) -> ClearingCause | None:
     if cache.owner is None or _has_left(cache.owner):
         return ClearingCause.OWNER_LEFT
