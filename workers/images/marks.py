@@ -75,14 +75,15 @@ def mark_during_pull(engine: Engine, image: str, before: Sequence[Image]) -> Ite
         labels = {REPOSITORY: repository, BEFORE: existing_ids, UNTIL: str(time.time() + for_s)}
         return _create(engine, uuid.uuid4().hex, labels)
 
+    lifetime_s = NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s
+    volume, marked_at = mark(lifetime_s), time.monotonic()
+
     def renew() -> None:
         nonlocal volume, marked_at
         if time.monotonic() - marked_at > lifetime_s / 2:
             earlier, volume, marked_at = volume, mark(lifetime_s), time.monotonic()
             _remove(engine, earlier)
 
-    lifetime_s = NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s
-    volume, marked_at = mark(lifetime_s), time.monotonic()
     try:
         yield renew
     except ExecutorError as error:
