@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
+from tests.support.folders import write_files
 from tests.support.live.operations import IMAGE, list_containers, wait_for_status
 from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
@@ -30,6 +31,27 @@ def test_run_passes_through_the_streams_and_exit_code_of_the_command(onboarded: 
     done = onboarded.cli("run", IMAGE, "--", "sh", "-c", "echo out; echo err >&2; exit 7", check=False)
     assert (done.returncode, done.stdout) == (7, "out\n")
     assert "err\n" in done.stderr
+
+
+@pytest.mark.ci
+def test_job_gets_its_secret_but_no_credential_ignored_file_or_earlier_result(
+    onboarded: Site, tmp_path: Path
+) -> None:
+    script = "ls -A; echo $LAB_TOKEN; mkdir out; echo trained > out/model; cat data/a.csv"
+    write_files(
+        tmp_path,
+        {"job.sh": script, ".env": "LAB_TOKEN=made-up-token", ".gitignore": "data", "data/a.csv": ""},
+    )
+    run = ["run", "--name", "travels", "--upload", str(tmp_path), "--results", f"out:{tmp_path / 'out'}"]
+    first = onboarded.cli(*run, "--secret", "LAB_TOKEN", IMAGE, "sh", "job.sh", check=False)
+    assert first.stdout.split() == [".gitignore", "job.sh", "made-up-token"]
+    assert "stayed at home: .env (credential, 23 B), data/ (0 B)" in first.stderr
+    assert "hint: data stayed at home; if the job needs that, add --include" in first.stderr
+    assert "***" in onboarded.cli("logs", "travels").stdout
+    onboarded.cli("cp", "travels:/work/out", str(tmp_path / "copy"))
+    assert (tmp_path / "out/model").exists() and (tmp_path / "copy/model").exists()
+    second = onboarded.cli(*run, "--include", "data", IMAGE, "sh", "job.sh")
+    assert second.stdout.split() == [".gitignore", "data", "job.sh"]
 
 
 @pytest.mark.parametrize("where", [("docker", IMAGE), ("process",)])

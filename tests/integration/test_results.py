@@ -16,8 +16,8 @@ from tests.support.testbed import Bed, BedSite
 IMAGE = "dms.local/base:1"
 SCRIPT = """
 set -e
-test "$(pwd)" = /work && test ! -e left-behind
-test run.sh -ot .env || exit 9
+test "$(pwd)" = /work && test ! -e left-behind && test ! -e .env
+test run.sh -ot .dmsignore || exit 9
 mkdir -p out/empty out/private
 printf %s "$TOKEN" | wc -c > out/length
 cat data/*.bin > out/private/all.bin
@@ -60,7 +60,6 @@ def pages(site: BedSite) -> str:
 
 def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: Path) -> None:
     one = idle.sites[0]
-    one.cli("secret", "set", "TOKEN", stdin=VALUE)
     folder = tmp_path / "project"
     (folder / "data").mkdir(parents=True)
     blobs = [os.urandom(700_000), os.urandom(100), b""]
@@ -68,7 +67,7 @@ def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: 
         (folder / "data" / f"{number}.bin").write_bytes(blob)
     (folder / "run.sh").write_text(SCRIPT)
     os.utime(folder / "run.sh", (1_600_000_000, 1_600_000_000))
-    (folder / ".env").touch()
+    (folder / ".env").write_text(f"TOKEN='{VALUE}'\n")
     (folder / "left-behind").write_text("x")
     (folder / ".dmsignore").write_text("left-*\n")
     wanted = {
@@ -85,7 +84,7 @@ def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: 
                 one.cli("drain")
             out = tmp_path / place
             command = ["run", "--upload", str(folder), "--results", f"out:{out}", "--results", "none"]
-            command += ["-e", "TOKEN=${secret:TOKEN}"]
+            command += ["--secret", "TOKEN"]
             done = one.cli(*command, IMAGE, "--", "sh", "run.sh", check=False)
             assert done.returncode == 3, done.stderr
             assert tree(out) == wanted and "there is no /work/none" in done.stderr
@@ -94,7 +93,7 @@ def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: 
             assert bool(row["site"]) == (place == "there")
     finally:
         one.cli("drain", "--off")
-        one.cli("secret", "delete", "TOKEN", "--force")
+        one.cli("secret", "delete", "run.TOKEN.1", "--force")
     for number, site in enumerate(idle.sites):
         assert VALUE not in pages(site)
         told = [
