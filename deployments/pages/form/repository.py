@@ -46,7 +46,7 @@ class Checkout(UploadedFolder):
         """Return the digest of a folder. A single file travels only as text."""
         return self._fetch_bundle(self._resolve_name(name)) if self.detect_kind(name) == FOLDER else ""
 
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
+    def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
         """Return that of a folder from which an image is built."""
         return self._fetch_bundle(self._resolve_name(name), Dockerfile=dockerfile)
 

@@ -68,8 +68,9 @@ def read_build(
     digest = ""
     if local_files.beside is not None:
         # A Dockerfile beside the folder travels as text, but its own ignore file counts all the same.
-        path = "" if build.read_text("dockerfile_inline") else build.read_text("dockerfile") or DOCKERFILE
-        digest = local_files.beside.pack_build_context(context, path)
+        inline = build.read_text("dockerfile_inline")
+        path = "" if inline else build.read_text("dockerfile") or DOCKERFILE
+        digest = local_files.beside.pack_build_context(context, path, inline=inline)
     if not digest:
         service.record_difference(
             BUILD, missing, f"or let {DMS} deploy take the folder along, on the machine that has it"

@@ -70,7 +70,7 @@ class UploadedFolder:
             self._packed[path, None] = self._store_bundle(self._iter_subtree(path))
         return self._packed[path, None]
 
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
+    def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
         """Return that of a build context. It has no times and no ignored files, so that those cause no new build."""
         path = self._follow_links(name)
         if (path, dockerfile) not in self._packed:

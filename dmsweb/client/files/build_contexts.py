@@ -20,21 +20,22 @@ from deployments.spec.formats.entries import FILE, FOLDER, is_digest
 from deployments.spec.formats.repository import is_repository_address
 from dmsweb.client.files.uploads import Uploads
 
-# Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.
-ContextPacker = Callable[[str, str], str]
+# Returns the digest of a folder with a Dockerfile at this path in it, or else with this text; empty if there is no
+# such folder.
+ContextPacker = Callable[[str, str, str], str]
 
 
 def make_context_packer(uploads: Uploads) -> ContextPacker:
     """Return a function that packs folders. It raises Refusal if one has no Dockerfile."""
 
-    def pack(folder: str, dockerfile: str) -> str:
+    def pack(folder: str, dockerfile: str, inline: str) -> str:
         if uploads.detect_kind(folder) != FOLDER:
             return ""
         place = posixpath.join(folder, dockerfile)
         if dockerfile and not is_repository_address(folder) and uploads.detect_kind(place) != FILE:
             hint = "write its path in the folder: `build: {context: .., dockerfile: ..}`"
             raise Refusal("no_dockerfile", f"there is no file {place}", hint=hint)
-        return uploads.pack_build_context(folder, dockerfile)
+        return uploads.pack_build_context(folder, dockerfile, inline=inline)
 
     return pack
 
@@ -42,7 +43,7 @@ def make_context_packer(uploads: Uploads) -> ContextPacker:
 def make_context_checker(top: Path) -> ContextPacker:
     """Return a function that only looks whether the folders exist, as seen from the folder of the ensemble."""
 
-    def check_exists(folder: str, dockerfile: str) -> str:
+    def check_exists(folder: str, dockerfile: str, inline: str) -> str:
         return UNPACKED if is_repository_address(folder) or (top / folder / dockerfile).exists() else ""
 
     return check_exists
@@ -53,8 +54,8 @@ def substitute_context_digests(text: str, pack: ContextPacker) -> str:
     if BUILD not in text:
         return text
     folders = {
-        node.mark: (node.text, dockerfile)
-        for node, dockerfile in _iter_build_contexts(load_yaml_tree(text, ProblemReport()))
+        node.mark: (node.text, dockerfile, inline)
+        for node, dockerfile, inline in _iter_build_contexts(load_yaml_tree(text, ProblemReport()))
     }
     pieces: list[str] = []
     position = 0
@@ -68,8 +69,8 @@ def substitute_context_digests(text: str, pack: ContextPacker) -> str:
     return "".join(pieces) + text[position:]
 
 
-def _iter_build_contexts(root: Tree | None) -> Iterator[tuple[Scalar, str]]:
-    """Yield the places of the folders, each with the path of its Dockerfile."""
+def _iter_build_contexts(root: Tree | None) -> Iterator[tuple[Scalar, str, str]]:
+    """Yield the places of the folders, each with the path or else the text of its Dockerfile."""
     allocations = _find_field(root, "allocations")
     for allocation in allocations.items.values() if isinstance(allocations, Mapping) else ():
         execution = _find_field(allocation, "execution")
@@ -78,7 +79,10 @@ def _iter_build_contexts(root: Tree | None) -> Iterator[tuple[Scalar, str]]:
         if isinstance(context, Scalar) and context.value is not None and not is_digest(context.text):
             path = _find_field(build, "dockerfile")
             inline = _find_field(build, "dockerfile_inline")
-            yield context, "" if inline else path.text if isinstance(path, Scalar) else DOCKERFILE
+            if inline:
+                yield context, "", inline.text if isinstance(inline, Scalar) else ""
+            else:
+                yield context, path.text if isinstance(path, Scalar) else DOCKERFILE, ""
 
 
 def _find_field(node: Tree | None, key: str) -> Tree | None:

@@ -21,7 +21,11 @@ from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.ignore import read_ignore_file
 from dmsweb.client.files.repository import fetch_repository_on_site
 from dmsweb.client.files.scan import scan_into_bundle
-from dmsweb.client.files.selection.complete import select_build_context, select_mounted_folder
+from dmsweb.client.files.selection.complete import (
+    require_credentials_of_build,
+    select_build_context,
+    select_mounted_folder,
+)
 from dmsweb.client.files.selection.named_paths import resolve_included_path
 from dmsweb.client.files.selection.report import describe_omissions
 from dmsweb.client.files.selection.upload import UploadOptions, require_within_limits, select_upload_files
@@ -88,12 +92,19 @@ class Uploads:
         """Return the digest of a file or folder that an ensemble names; empty if there is none."""
         return self._pack(name, Purpose.UPLOAD) if self.detect_kind(name) else ""
 
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
+    def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
         """Return the digest of a folder from which an image is built.
 
         Its files have no times, so that a changed time alone builds nothing again.
         """
-        return self._pack(name, Purpose.BUILD, dockerfile)
+        digest = self._pack(name, Purpose.BUILD, dockerfile)
+        folder = self._join_path(name).resolve()
+        # Builds with different inline Dockerfiles share their files, but not their needs.
+        if (packed := self._found.get((folder, Purpose.BUILD, dockerfile))) and packed.selection:
+            require_credentials_of_build(folder, packed.selection, dockerfile, inline=inline)
+            # The ignored files are no news, because Docker leaves them out, too.
+            self._report(folder, packed.selection.withheld_credentials)
+        return digest
 
     def upload(self, session: SiteSession) -> None:
         """Upload everything that was packed, and name what had to be left out."""
@@ -115,7 +126,7 @@ class Uploads:
                 raise Refusal("file_changed", detail, hint="try again when nothing writes to it")
 
     def _pack(self, name: str, purpose: Purpose, dockerfile: str = "") -> str:
-        """Raise Refusal if it is too large, or would lack a credential."""
+        """Raise Refusal if it is too large, or if a mount would lack a credential."""
         if not self.packs:
             return ""
         if is_repository_address(name) and self.site is not None:
@@ -161,10 +172,8 @@ class Uploads:
         else:
             selection = select_mounted_folder(path, included)
         _require_size_within_limit(selection, purpose)
-        # The ignored files of a build are no news, because Docker leaves them out, too.
-        self._report(
-            path, selection.withheld_credentials if purpose is Purpose.BUILD else selection.omissions
-        )
+        if purpose is not Purpose.BUILD:
+            self._report(path, selection.omissions)
         return selection
 
     def _list_included_paths(self, folder: Path) -> set[str]:

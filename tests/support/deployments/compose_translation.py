@@ -135,7 +135,7 @@ class FakePacks:
 class FakeSources(FakePacks):
     """A folder with a Dockerfile, and another one beside it."""
 
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
+    def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
         return self.pack_path(name)
 
     kinds: ClassVar = {"./app": "folder", "./app/Dockerfile": "file", "./app/../Other": "file"}

@@ -55,8 +55,11 @@ class ProjectFolder(Protocol):
     def pack_path(self, name: str) -> str:
         """Return the digest of a file or folder; empty if it cannot travel."""
 
-    def pack_build_context(self, name: str, dockerfile: str) -> str:
-        """Return that of a folder from which an image is built, without what its .dockerignore names."""
+    def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
+        """Return that of a folder from which an image is built, without what its .dockerignore names.
+
+        An `inline` Dockerfile has no path.
+        """
 
 
 @dataclass(slots=True)

@@ -16,18 +16,26 @@ from dmsweb.client.files.selection.report import NAMED_MAX, format_include_optio
 
 
 def select_build_context(folder: Path, dockerfile: str, included: Set[str]) -> Selection:
-    """Return what travels for a build. Raises Refusal if the Dockerfile would copy a credential that does not."""
+    """Return what travels for a build. An inline Dockerfile has an empty path."""
     request = SelectionRequest(purpose=Purpose.BUILD, included=included, dockerfile=dockerfile)
-    selection = select_files(LocalFolder(folder), request)
-    credentials = selection.withheld_credentials
-    if credentials and dockerfile:  # an inline one may copy anything
-        from dmsweb.client.files.selection.dockerfile import filter_copied  # it loads the builder's parser
+    return select_files(LocalFolder(folder), request)
 
-        credentials = filter_copied(folder / dockerfile, credentials)
+
+def require_credentials_of_build(
+    folder: Path, selection: Selection, dockerfile: str, *, inline: str = ""
+) -> None:
+    """Raise Refusal if the Dockerfile at this path, or the `inline` one, would copy a credential that stays at home."""
+    if not (credentials := selection.withheld_credentials):
+        return
+    from dmsweb.client.files.selection import build_sources  # it loads the builder's parser
+
+    text = inline or build_sources.read_dockerfile(folder / dockerfile)
+    credentials = build_sources.filter_copied(text, credentials)
     own_file = folder / f"{dockerfile}{DOCKERIGNORE}"
     ignore_file = own_file if own_file.is_file() else folder / DOCKERIGNORE
-    _refuse_credentials(folder, credentials, "the build would copy", f"name them in {ignore_file}")
-    return selection
+    _refuse_credentials(
+        folder, credentials, f"the build of {folder} would copy", f"name them in {ignore_file}"
+    )
 
 
 def select_mounted_folder(folder: Path, included: Set[str]) -> Selection:

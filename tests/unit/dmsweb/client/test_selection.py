@@ -16,11 +16,16 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns
+from deployments.spec.formats.selection.model import Selection
 from dmsweb.backup.archive import BackupManifest, write_backup_archive
 from dmsweb.cli.common.output import Output
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results import open_local_root, remember_results
-from dmsweb.client.files.selection.complete import select_build_context, select_mounted_folder
+from dmsweb.client.files.selection.complete import (
+    require_credentials_of_build,
+    select_build_context,
+    select_mounted_folder,
+)
 from dmsweb.client.files.selection.upload import UploadOptions, select_upload
 from dmsweb.client.volumes.selection import read_exclusions
 from dmsweb.home import Home
@@ -265,6 +270,12 @@ def test_utf16_works_in_gitignore_and_is_refused_in_dockerignore(top: Path) -> N
         send(top)
 
 
+def select_for_build(top: Path, dockerfile: str, included: set[str], inline: str = "") -> Selection:
+    selection = select_build_context(top, dockerfile, included)
+    require_credentials_of_build(top, selection, dockerfile, inline=inline)
+    return selection
+
+
 @pytest.mark.parametrize(
     ("step", "is_refused"),
     [
@@ -282,22 +293,23 @@ def test_build_is_refused_only_if_it_would_lack_a_credential(top: Path, step: st
     write_files(top, {"Dockerfile": f"FROM x\n{step}", "web/.npmrc": "_authToken=a", ".gitignore": "*"})
     if is_refused:
         with pytest.raises(Refusal) as refusal:
-            select_build_context(top, "Dockerfile", set())
+            select_for_build(top, "Dockerfile", set())
         assert "add --include web/.npmrc;" in refusal.value.hint
     else:
-        assert list_sent_files(top, select_build_context(top, "Dockerfile", set())) == {
+        assert list_sent_files(top, select_for_build(top, "Dockerfile", set())) == {
             "Dockerfile",
             ".gitignore",
         }
-    assert "web/.npmrc" in select_build_context(top, "Dockerfile", {"web/.npmrc"}).sent
+    assert "web/.npmrc" in select_for_build(top, "Dockerfile", {"web/.npmrc"}).sent
     write_files(top, {DOCKERIGNORE: "**/.npmrc"})
-    assert "web/.npmrc" not in select_build_context(top, "Dockerfile", {""}).sent
+    assert "web/.npmrc" not in select_for_build(top, "Dockerfile", {""}).sent
 
 
 def test_inline_dockerfile_and_exception_in_dockerignore_do_not_hide_a_credential(top: Path) -> None:
     write_files(top, {DOCKERIGNORE: "*\n!certs/site.key", "certs/site.key": PRIVATE_KEY})
+    assert "certs/site.key" not in select_for_build(top, "", set(), inline="FROM x").sent
     with pytest.raises(Refusal, match="certs/site.key"):
-        select_build_context(top, "", set())
+        select_for_build(top, "", set(), inline="COPY . .")
 
 
 def test_mount_takes_everything_but_needs_its_credentials_included(top: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -17,12 +18,18 @@ from workers.executors.docker.rules.dockerfile import (
 )
 
 
-def filter_copied(dockerfile: Path, omissions: Sequence[Omission]) -> list[Omission]:
-    """Return those of the paths that a COPY, an ADD or a mount of the Dockerfile would read."""
+def read_dockerfile(path: Path) -> str:
+    """Return its text; empty if it cannot be read, which the build reports."""
+    with suppress(OSError), path.open("rb") as file:
+        return file.read(DOCKERFILE_MAX_BYTES).decode(errors="replace")
+    return ""
+
+
+def filter_copied(dockerfile: str, omissions: Sequence[Omission]) -> list[Omission]:
+    """Return those of the paths that a COPY, an ADD or a mount in this text would read."""
     try:
-        with dockerfile.open("rb") as file:
-            sources = set(_iter_sources(file.read(DOCKERFILE_MAX_BYTES).decode(errors="replace")))
-    except (OSError, DockerfileError):
+        sources = set(_iter_sources(dockerfile))
+    except DockerfileError:
         return []  # the build will fail, and say why
     return [omission for omission in omissions if any(_overlaps(source, omission.path) for source in sources)]
 
