@@ -17,7 +17,8 @@ from uv import find_uv_bin
 
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
-from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel, write_files, write_wheel
+from tests.support.folders import write_files
+from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel, write_wheel
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutionState, ExecutorError

@@ -220,17 +220,20 @@ class Homes:
 @contextmanager
 def open_terminal(computer: Computer, folder: Path, *arguments: str) -> Iterator[Terminal]:
     """Type `./dms ARGUMENTS` in a folder, and leave the command running during the block."""
-    site, command = computer.site, [sys.executable, "-P", "-m", "dmsweb.cli", *arguments]
+    site = computer.site
+    command = [
+        *build_netns_prefix(site.netns),
+        "env",
+        f"DMS_HOME={site.home}",
+        sys.executable,
+        "-P",
+        "-m",
+        "dmsweb.cli",
+    ]
+    command = site.build_command_line(*arguments) if site.is_bare else [*command, *arguments]
     with tempfile.NamedTemporaryFile() as screen:
         process = subprocess.Popen(
-            # The tests themselves may run under nohup.
-            [
-                *build_netns_prefix(site.netns),
-                "env",
-                "--default-signal=HUP",
-                f"DMS_HOME={site.home}",
-                *command,
-            ],
+            ["env", "--default-signal=HUP", *command],  # the tests themselves may run under nohup
             cwd=folder,
             stdin=subprocess.DEVNULL,
             stdout=screen,

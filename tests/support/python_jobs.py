@@ -83,12 +83,3 @@ def write_wheel(
 def publish_wheel(index: Path, name: str, version: str, **details) -> Path:
     """Write a wheel into the folder of an index."""
     return write_wheel(index / re.sub(r"[-_.]+", "-", name).lower(), name, version, **details)
-
-
-def write_files(folder: Path, files: Mapping[str, str]) -> Path:
-    """Write texts by their paths, and return the folder. Those that begin with `#!` are executable."""
-    for name, text in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-        (folder / name).chmod(0o755 if text.startswith("#!") else 0o644)
-    return folder

@@ -170,6 +170,21 @@ def test_job_continues_elsewhere_only_after_the_lender_has_given_it_up(here, the
     assert (again(successor).desired, successor.checkpoint) == ("run", FIRST)
 
 
+def test_job_takes_its_package_versions_to_the_next_machine(here, there):
+    pins = {"inputs": "a" * 64, "python": "3.12.1", "versions": {"torch": "2.9.1+cu126"}, "commits": {}}
+    deployment = run_job(here, there)
+    report(there, deployment, execution_id="first", pins=pins)
+    report(there, deployment, execution_id="first", pins=pins | {"versions": {"torch": "1\n--index-url=x"}})
+    evict_and_fetch(there, deployment)
+    assert last_request(there, deployment)["Pins"]["versions"] == pins["versions"]
+    offer_own_machine(here)
+
+    successor = prepare_successor(deployment)
+    step_parts(deployment)
+
+    assert again(successor).pins == pins
+
+
 def test_job_resumed_before_it_was_given_up_passes_on_its_newer_results(here, there):
     deployment = run_job(here, there)
     evict_and_fetch(there, deployment)

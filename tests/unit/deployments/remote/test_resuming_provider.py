@@ -11,7 +11,9 @@ from deployments.lifecycle.allocation.services.checkpoints import find_saved_res
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.reports import respond_with_job_report
+from deployments.rules.pins import dump_pins
 from deployments.spec.formats.results import AttemptResults, Omission
+from deployments.spec.python.pins import Pins
 from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
@@ -20,6 +22,7 @@ from tests.support.deployments.billing import DAY, machine
 from tests.support.deployments.eviction import take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.deployments.offline_sites import stay_on
+from workers.runner.request import build_work_order
 
 __all__ = ["machine"]
 pytestmark = pytest.mark.django_db
@@ -81,6 +84,16 @@ def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(nod
     factories.started(row)
     assert deployment_advance(guest.key) == "Running"
     assert not guest.report()["main", 1].paused and guest.report()["main", 1].interruption is None
+
+
+def test_lender_starts_a_job_with_the_package_versions_from_its_site(guest):
+    pins = Pins("a" * 64, "3.12.1", {"torch": "2.9.1"})
+    guest.hold("main")
+
+    guest.wish("run", "main", pins=dump_pins(pins)).send()
+
+    assert build_work_order(guest.row("main"), make_folders=False).pins == pins
+    assert guest.report()["main", 1].pins == pins
 
 
 def test_repeated_part_request_does_not_end_the_pause(node, guest):

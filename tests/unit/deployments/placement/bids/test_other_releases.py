@@ -37,7 +37,9 @@ def test_site_is_asked_only_for_features_that_its_release_supports(monkeypatch: 
     asked, silent = rounds.select_sites_for_bids(requested(pull_policy="always"))
     # A site that has not answered a hello yet may run any release: it refuses what it does not know.
     assert set(asked) == every - {old.did}
-    assert silent == {old.did: "it runs an earlier release, and pull_policy needs release 0.2.0"}
+    assert silent == {
+        old.did: "it runs an earlier release, and pull_policy needs release 0.2.0; its owner must upgrade it"
+    }
 
 
 def test_unknown_feature_is_parsed_as_an_allowance_that_is_not_granted() -> None:

@@ -1,0 +1,104 @@
+"""`run train.py` on a real site: attached, in a grid, after another job, on a schedule, and from Python."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from dmsweb.client import Client
+from tests.support.engine import connect_to_engine
+from tests.support.folders import write_files
+from tests.support.python_jobs import PYTHON, write_wheel
+from tests.support.require import ROOT, require
+from tests.support.services import wait_for
+from tests.support.site import Site
+
+pytestmark = pytest.mark.ci
+
+# No such release exists, so the test cannot replace an image that somebody has pulled.
+VERSION = "3.99"
+TRAIN = """
+import os, pathlib, sys, alpha
+pathlib.Path("out").mkdir()
+pathlib.Path("out/result").write_text(" ".join([alpha.VERSION, os.environ.get("RATE", "-"), *sys.argv[1:]]))
+"""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def official_image() -> Iterator[None]:
+    require("docker")
+    with closing(connect_to_engine()) as engine:
+        engine.images.get(PYTHON.build()).tag(f"python:{VERSION}")
+        yield
+        engine.images.remove(f"python:{VERSION}", force=True)
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    requirements = "--no-index\n--find-links wheels\nalpha\n"
+    folder = write_files(
+        tmp_path / "lab", {"train.py": TRAIN, "requirements.txt": requirements, ".python-version": VERSION}
+    )
+    write_wheel(folder / "wheels", "alpha", "1.0")
+    monkeypatch.chdir(folder)
+    return folder
+
+
+def test_script_runs_through_a_link_in_the_path_and_keeps_its_versions(site: Site, project: Path) -> None:
+    (project.parent / "dms").symlink_to(ROOT / "dms")
+    environment = {**os.environ, "DMS_HOME": str(site.home), "PATH": f"{project.parent}:{os.environ['PATH']}"}
+    command = ["dms", "run", "-d", "--name", "first", "--results", "out", "train.py", "--help"]
+    submitted = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    assert ": dms deployments wait" in submitted.stderr
+
+    site.cli("deployments", "wait", "first", "--attach", "--results", "out")
+
+    assert (project / "out/result").read_text() == "1.0 - --help"
+    assert " with alpha 1.0" in site.cli("show", "first").stdout
+
+
+def test_failures_say_what_to_do(site: Site, project: Path) -> None:
+    write_files(project, {"plot.py": "import PIL"})
+    missing_module = site.cli("run", "plot.py", check=False)
+    assert missing_module.returncode == 1
+    assert missing_module.stderr.count("running on ") == 1
+    assert f"add the line pillow to {project}/requirements.txt" in missing_module.stderr
+
+    missing_package = site.cli("run", "--name", "broken", "--with", "pillow", "plot.py", check=False)
+    assert missing_package.returncode == 125
+    assert missing_package.stderr.count("pillow was not found") == 1
+    (task,) = site.json("show", "broken")["allocations"]
+    assert (task["reason"], task["started_at"], task["exit_code"]) == ("install_failed", None, None)
+
+
+def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> None:
+    with Client(site.url, site.token) as client:
+        first = client.run("train.py", ["first"], results="out")
+        site.cli(
+            "run", "--after", first.id, "--grid", "RATE=1,2", "--results", "out", "--into", "grid", "train.py"
+        )
+        first.wait().download("out")
+
+    assert (project / "out/result").read_text() == "1.0 - first"
+    assert sorted(path.read_text() for path in project.glob("grid/**/result")) == ["1.0 1", "1.0 2"]
+
+
+def test_schedule_runs_a_script(site: Site, project: Path) -> None:
+    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "train.py")
+    try:
+        site.cli("schedules", "run", "nightly")
+        wait_for(
+            lambda: [
+                job
+                for job in site.read("/deployments/", search="nightly")["items"]
+                if job["outcome"] == "completed"
+            ],
+            what="the scheduled run",
+        )
+    finally:
+        site.cli("schedules", "delete", "nightly")

@@ -1,0 +1,273 @@
+"""What `run` and `Client.run` make of a script: its project, its command, its files, and the hints after a failure."""
+
+from __future__ import annotations
+
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from deployments.spec.ensemble import parse_ensemble
+from dmsweb.cli.main import run
+from dmsweb.client import Client, single_task
+from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.transport import Transport
+from tests.support.folders import list_sent_files, write_files
+
+URL = "http://127.0.0.1:9"
+PACKAGES = '[project]\nname = "lab"\ndependencies = ["six"]\n'
+BLOCK = '# /// script\n# requires-python = ">=3.13"\n# dependencies = []\n# ///\n'
+
+
+@dataclass
+class Site:
+    """Records what is sent to a site."""
+
+    call: Mock
+    release: dict
+    files: set = field(default_factory=set)
+
+    @property
+    def ensemble(self):
+        return parse_ensemble(self.call.call_args.args[1]["Ensemble"]).require_ensemble()
+
+    @property
+    def workload(self):
+        return self.ensemble.allocations["main"].workload
+
+    def submit(self, *words: str, code: int = 0):
+        assert run(["--url", URL, "--token", "t", "run", "--json", "-d", *words]) == code
+        return None if code else self.workload
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Site:
+    site = Site(Mock(return_value={"EnsembleID": "ab" * 32}), {"release": "0.7.0"})
+
+    def record_upload(session, upload):
+        site.files = list_sent_files(upload.folder, upload.selection)
+        return "cd" * 32, 0
+
+    monkeypatch.setattr(Transport, "call", site.call)
+    monkeypatch.setattr(Transport, "get", Mock(return_value=site.release))
+    monkeypatch.setattr(single_task, "upload_or_fetch_folder", record_upload)
+    return site
+
+
+@pytest.fixture(autouse=True)
+def top(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The working directory: a repository with a script, in a home that has a dependency file of its own."""
+    write_files(tmp_path, {"requirements.txt": "of-the-home", "lab/train.py": ""})
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path / "lab")
+    run_git("init")
+    return tmp_path / "lab"
+
+
+def run_git(*words: str) -> str:
+    command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
+
+@pytest.mark.parametrize(
+    ("words", "command"),
+    [
+        ("train.py --name x --help -- -d", "python train.py --name x --help -- -d"),
+        ("-- train.py", "python train.py"),
+        ("python3 -u ./train.py -e", "python3 -u train.py -e"),
+        ("python -m pack.main -m", "python -m pack.main -m"),
+        ("./go.sh --rm", "./go.sh --rm"),
+        ("--project torchrun --standalone train.py", "torchrun --standalone train.py"),
+        ("--project pytest -x", "pytest -x"),
+        ("--workdir /tmp train.py", "python /work/train.py"),
+    ],
+)
+def test_words_after_the_script_are_its_own(site, top, words, command):
+    write_files(top, ["src/pack/main.py", "go.sh"])
+    (top / "go.sh").chmod(0o755)
+
+    workload = site.submit(*words.split())
+
+    assert (workload.image, workload.cmd) == ("python:3.12", tuple(command.split()))
+    assert (workload.python.project, workload.python.dependencies) == ("/work", "")
+
+
+@pytest.mark.parametrize(
+    "words", ["alpine ls", "python python -V", "a/bot.py:latest", "--upload . python train.py"]
+)
+def test_other_first_word_is_an_image(site, top, words):
+    write_files(top, ["alpine"])
+    assert site.submit(*words.split()).python is None
+
+
+@pytest.mark.parametrize(
+    ("words", "files", "cause"),
+    [
+        ("tran.py", {}, "tran.py: no such file in"),
+        ("python tran.py", {}, "tran.py: no such file in"),
+        ("python -m pytest", {}, "write --project python -m pytest"),
+        ("./go.sh", {"go.sh": ""}, "chmod +x ./go.sh"),
+        ("./data", {"data/a": ""}, "is a folder"),
+        ("--project", {}, "--project needs a command"),
+        ("--with rich alpine", {}, "need a script"),
+        ("--extra plots train.py", {"requirements.txt": ""}, "need a pyproject.toml"),
+        ("--sleep-after 1h train.py", {}, "a script excludes"),
+        ("--executor process --with rich true", {}, "works only with a script"),
+        ("--upload data train.py", {"data/a": ""}, "does not contain"),
+    ],
+)
+def test_script_that_cannot_run_is_refused_before_anything_is_sent(site, top, capsys, words, files, cause):
+    write_files(top, files)
+
+    site.submit(*words.split(), code=2)
+
+    assert cause in "".join(capsys.readouterr())
+    assert not site.call.called
+
+
+@pytest.mark.parametrize("name", ["environment.yml", "Pipfile"])
+def test_project_that_uv_cannot_install_is_told_to_use_an_image(site, top, capsys, name):
+    write_files(top, [name])
+    site.submit("train.py", code=125)
+    assert "run --upload . IMAGE" in capsys.readouterr().err
+
+
+def test_site_that_would_ignore_the_packages_gets_nothing(site, capsys):
+    site.release["release"] = "0.6.0"
+    site.submit("train.py", code=125)
+    assert "upgrade the site" in capsys.readouterr().err
+    assert not site.files
+
+
+def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch):
+    write_files(top, {"pyproject.toml": PACKAGES, ".python-version": "3.11", "demo/requirements.txt": ""})
+    write_files(top, ["demo/bin/go.py", "demo/a.yaml", "tools/go.py"])
+
+    workload = site.submit(
+        "demo/bin/go.py", "--config=demo/a.yaml", f"{top}/demo/out/", f"{top}/tools", "a/b"
+    )
+    assert workload.cmd == (
+        "python",
+        "bin/go.py",
+        "--config=/work/a.yaml",
+        "/work/out/",
+        f"{top}/tools",
+        "a/b",
+    )
+    assert (workload.image, workload.working_directory) == ("python:3.11", "/work")
+    assert site.files == {"requirements.txt", "bin/go.py", "a.yaml"}
+    mapping = ScriptRun.find(["demo/bin/go.py"], ScriptOptions(), None).map_result("out")
+    assert mapping.here == top / "demo/out"
+
+    assert site.submit("--upload", ".", "demo/bin/go.py").python.project == "/work/demo"
+
+    monkeypatch.chdir(top / "tools")
+    workload = site.submit("go.py", "../demo/a.yaml")
+    assert (workload.cmd, workload.working_directory) == (
+        ("python", "go.py", "../demo/a.yaml"),
+        "/work/tools",
+    )
+    assert workload.python.dependencies == "pyproject.toml"
+
+
+def test_member_of_a_workspace_takes_the_workspace_along(site, top):
+    workspace = '[tool.uv.workspace]\nmembers = ["libs/*"]\nexclude = ["libs/own"]'
+    write_files(top, {"uv.lock": "", "pyproject.toml": workspace})
+    for name in ("lab", "own"):
+        write_files(top / "libs" / name, {"pyproject.toml": PACKAGES, "go.py": ""})
+
+    python = site.submit("libs/lab/go.py").python
+    assert (python.dependencies, python.package) == ("uv.lock", "lab")
+    assert site.submit("libs/own/go.py").python.dependencies == "pyproject.toml"
+
+
+def test_block_of_a_script_comes_before_its_project(site, top):
+    write_files(top, {"environment.yml": "", ".python-version": "3.11", "tools/go.py": BLOCK})
+    workload = site.submit("tools/go.py")
+    assert (workload.image, workload.python.dependencies) == ("python:3.13", "tools/go.py")
+
+
+@pytest.mark.parametrize("folder", [".", "Downloads"])
+def test_only_the_script_travels_from_a_personal_folder(site, top, monkeypatch, folder):
+    monkeypatch.chdir(write_files(top.parent / folder, ["go.py", "taxes.pdf"]))
+    run_git("init", str(top.parent))
+
+    assert site.submit("go.py").python.dependencies == ""
+    assert site.files == {"go.py"}
+    site.submit("--project", "pytest", code=2)
+
+
+def test_script_and_its_dependency_files_always_travel(site, top):
+    files = {
+        "requirements.txt": "-r more/base.txt",
+        "more/base.txt": "",
+        ".python-version": "3.12",
+        "lib.py": "",
+    }
+    write_files(
+        top, {**files, ".gitignore": "*.txt\n.*\ntrain.py", ".dockerignore": "lib.py", "notes.txt": ""}
+    )
+
+    site.submit("train.py")
+
+    assert site.files == {"train.py", *files}
+
+
+def test_job_records_its_commit_and_whether_the_files_differ(site, top):
+    def read_metadata():
+        site.submit("train.py", "--lr", "3e-4")
+        return dict(site.ensemble.metadata)
+
+    assert read_metadata() == {"name": "train.py --lr 3e-4"}
+    run_git("add", ".")
+    run_git("commit", "-m", "first")
+    write_files(top, [".env"])
+    clean = read_metadata()
+    assert (clean["git_commit"], clean["git_changes"]) == (run_git("rev-parse", "HEAD"), "false")
+    write_files(top, ["new/module.py"])
+    assert read_metadata()["git_changes"] == "true"
+    run_git("clean", "-fd")
+    write_files(top, ["train.py"])
+    assert read_metadata()["git_changes"] == "true"
+
+
+def test_python_api_submits_the_same_ensemble(site, top):
+    write_files(top, {"pyproject.toml": PACKAGES})
+    site.submit("--extra", "a", "--group", "b", "--with", "rich>=14", "train.py", "--lr", "0.1")
+    from_command = site.ensemble
+
+    Client(URL, "t").run(Path("train.py"), ["--lr", 0.1], extras="a", groups=["b"], with_packages="rich>=14")
+
+    assert site.ensemble == from_command
+    assert site.workload.python.additions == ("rich>=14",)
+
+
+@pytest.mark.parametrize(
+    ("files", "hint"),
+    [
+        ({}, "write the line opencv-python into {top}/requirements.txt"),
+        ({"requirements.txt": ""}, "add the line opencv-python to {top}/requirements.txt"),
+        ({"pyproject.toml": PACKAGES}, "run uv add opencv-python in {top}"),
+        ({"pyproject.toml": "[tool.poetry]\nname = 'lab'"}, "run poetry add opencv-python in {top}"),
+        ({"train.py": BLOCK}, 'add "opencv-python" to the dependencies at the top of {top}/train.py'),
+    ],
+)
+def test_missing_module_is_answered_with_what_to_write_where(top, files, hint):
+    write_files(top, files)
+    script = ScriptRun.find(["train.py", "--gpu=1"], ScriptOptions(), None)
+
+    assert script.explain_failure("ModuleNotFoundError: No module named 'cv2'\n") == [
+        f"{hint.format(top=top)}, or try it with --with opencv-python",
+        "--gpu went to the script; if it was meant for run, write it before the script",
+    ]
+
+
+def test_missing_module_of_the_repository_is_not_taken_for_a_package(top):
+    write_files(top, ["common/data.py", "demo/requirements.txt", "demo/go.py"])
+    script = ScriptRun.find(["demo/go.py"], ScriptOptions(), None)
+
+    assert script.explain_failure("No module named 'common'") == [
+        f"common lies above the project {top}/demo; add --upload {top}"
+    ]

@@ -1,0 +1,139 @@
+"""The installer's decisions about PyTorch, its reading of uv's output, and the node's reading of its report."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.support.examples import count_examples
+from tests.support.folders import write_files
+from tests.support.require import ROOT
+from workers.executors.docker.python.installer.gpu_builds import choose_torch_variables, describe_unused_gpu
+from workers.executors.docker.python.installer.protocol import Order, Report, Step
+from workers.executors.docker.python.installer.resolution import Resolution, parse_requirements
+from workers.executors.docker.python.jobs import read_report
+from workers.executors.docker.python.rules import describe_progress
+from workers.executors.docker.python.runtime import list_runtime_files
+
+CUDA_13 = {"torch": "2.11.0", "nvidia-cuda-runtime": "13.0.96"}
+CUDA_12_1 = {"torch": "2.2.0", "nvidia-cuda-runtime-cu12": "12.1.105"}
+
+
+def build_order(platform="", oldest=(), newest=()) -> Order:
+    return Order(
+        "/cache", "report", "/work", gpu_platform=platform, oldest_cuda=[*oldest], newest_cuda=[*newest]
+    )
+
+
+RTX_3070, OLD_DRIVER = build_order("cuda", (11, 0), (13, 99)), build_order("cuda", (11, 0), (12, 99))
+GTX_1080, RTX_5070 = build_order("cuda", (10, 0), (12, 6)), build_order("cuda", (12, 8), (13, 99))
+
+
+@pytest.mark.parametrize(
+    ("order", "versions", "chosen"),
+    [
+        (RTX_3070, CUDA_13, []),
+        (OLD_DRIVER, CUDA_13, ["auto", "570.26"]),
+        (GTX_1080, CUDA_13, ["auto", "560.28.03"]),
+        (GTX_1080, CUDA_12_1, []),
+        (RTX_5070, CUDA_12_1, ["auto", "580.65.06"]),
+        (RTX_3070, {"torch": "2.9.1"}, ["auto", "580.65.06"]),
+        (RTX_3070, {"torch": "2.9.1+cpu"}, []),
+        (build_order(), CUDA_13, ["cpu"]),
+        (build_order("xpu"), CUDA_13, ["xpu"]),
+        (RTX_3070, {"numpy": "2.0"}, []),
+    ],
+)
+def test_pytorch_gets_another_build_only_if_the_usual_one_does_not_fit(order, versions, chosen):
+    assert list(choose_torch_variables(order, versions).values()) == chosen
+
+
+@pytest.mark.parametrize(
+    ("order", "build", "cause"),
+    [
+        (RTX_3070, "cuda: Optional[str] = None\nhip = None", "it is built for the CPU"),
+        (GTX_1080, "cuda: Optional[str] = '12.8'", "CUDA 12.8 is too new for the card or its driver"),
+        (RTX_5070, "cuda = '12.1'", "CUDA 12.1 is too old for the card"),
+        (RTX_3070, "cuda = None\nhip: Optional[str] = '6.4.1'", "another vendor"),
+        (build_order("hip"), "cuda = None\nhip = '6.4.1'", "^$"),
+        (build_order(), "cuda = None", "^$"),
+    ],
+)
+def test_job_is_told_if_its_pytorch_cannot_use_the_card(order, build, cause, tmp_path):
+    write_files(tmp_path, {"torch/version.py": f"__version__ = '2.9'\n{build}\n"})
+    assert re.search(cause, describe_unused_gpu(order, {"torch": "2.9"}, tmp_path))
+
+
+def test_job_is_told_if_jax_lacks_its_gpu_libraries(tmp_path):
+    assert "ask for jax[cuda12]" in describe_unused_gpu(RTX_3070, {"jax": "0.7"}, tmp_path)
+
+
+COMMIT = "0123456789" * 4
+SHARED = ["six==1.17.0", "jax[cuda12]==0.7 ; sys_platform == 'linux'", "a @ https://example.org/a.whl"]
+FROM_GIT = f"tools[x] @ git+https://example.org/t.git@{COMMIT}#subdirectory=p"
+LOCAL = ["-e .", "./libs/a", "-e file:///work/b", "c @ file:///work/c", "wheels/d-1-py3-none-any.whl"]
+
+
+@settings(max_examples=count_examples(100), deadline=None, derandomize=True)
+@given(
+    st.dictionaries(
+        st.sampled_from([*SHARED, FROM_GIT, *LOCAL]), st.sampled_from(["", "http://a/", "file:///b"])
+    )
+)
+def test_output_of_uv_is_split_into_shared_and_local_packages(indexes):
+    lines = [f"{text}\n    # from {index}" if index else text for text, index in indexes.items()]
+    resolution = Resolution(parse_requirements("\n".join(["# by uv", "--no-index", "", *lines])))
+
+    shared = {text: index for index, texts in resolution.group_shared_by_index().items() for text in texts}
+    assert shared == {text: index for text, index in indexes.items() if text not in LOCAL}
+    assert resolution.list_local() == [text for text in indexes if text in LOCAL]
+    assert resolution.map_commits() == ({"tools": COMMIT} if FROM_GIT in indexes else {})
+
+
+def test_progress_changes_only_while_the_installer_works():
+    assert describe_progress(Report(Step.RESOLVING)) == "resolving packages"
+    assert (
+        describe_progress(Report(Step.INSTALLING, 3 << 30, 61))
+        == "installing packages: 3 GiB downloaded in 1:01"
+    )
+    assert describe_progress(Report(Step.BUILDING, 900, 2)) == "installing the project: 0:02"
+
+
+def test_node_reads_only_a_plain_valid_report(tmp_path: Path):
+    valid = '{"step": "ready"}'
+    forged = '{"step": "ready", "pins": {"inputs": "a", "python": "3", "versions": {"-r": "x"}}}'
+    write_files(tmp_path, {"reports/valid": valid, "reports/forged": forged, "reports/cut": valid[:9]})
+    (tmp_path / "reports/link").symlink_to("valid")
+    os.mkfifo(tmp_path / "reports/pipe")
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/reports").symlink_to(tmp_path / "reports")
+
+    assert read_report(tmp_path, "valid") == Report(Step.READY)
+    assert [read_report(tmp_path, name) for name in ("forged", "cut", "link", "pipe", "missing")] == [
+        None
+    ] * 5
+    assert read_report(tmp_path / "other", "valid") is None
+
+
+def test_installer_needs_only_its_own_files_and_python_3_8():
+    files = {name: path for name, path in list_runtime_files().items() if name.endswith(".py")}
+    for name, path in files.items():
+        for node in ast.walk(ast.parse(path.read_text(), feature_version=(3, 8))):
+            if isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] not in {
+                *sys.stdlib_module_names,
+                "pip",
+            }:
+                module = node.module.replace(".", "/")
+                assert {f"{module}.py", f"{module}/__init__.py"} & files.keys(), name
+
+
+def test_site_is_installed_with_the_uv_that_its_jobs_get():
+    locks = [(ROOT / name).read_text() for name in ("requirements.txt", "requirements/uv.txt")]
+    assert len({re.search(r"^uv==(\S+)", lock, re.MULTILINE)[1] for lock in locks}) == 1
