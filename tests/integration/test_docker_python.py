@@ -182,7 +182,7 @@ def test_uv_lock_gives_the_locked_versions_and_the_project(machine: Machine) -> 
 
 POETRY = """
 [tool.poetry]
-package-mode = false
+name = "no-such-folder"
 [tool.poetry.dependencies]
 python = "^3.9"
 beta = "^1.0"
@@ -282,6 +282,21 @@ def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
 
     assert run_job(pins=pins) == (pins, "first")
     assert run_job()[1] == "second"
+
+
+def test_project_that_is_no_valid_package_runs_with_a_short_warning(machine: Machine) -> None:
+    backend = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
+    files = {
+        "pyproject.toml": f'[project]\nname = "lab"\nversion = "1"\n{backend}',
+        "backend.py": "def build_editable(*_): raise ValueError('two top-level packages')",
+        "lab.py": "print('trained')",
+    }
+
+    _, output = machine.run(files, "import lab")
+
+    assert output.startswith("warning: the project's modules can be imported, but it cannot be installed")
+    assert "ValueError: two top-level packages" in output and "Traceback" not in output
+    assert output.endswith("trained")
 
 
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:

@@ -20,6 +20,8 @@ PYTHON = Image(
 CMD ["python3"]
 """,
 )
+# The official image has libstdc++, which comes into a stand-in with any program in C++.
+PYTORCH_LIBRARIES = ("apt-get",)
 # It serves the folder /index, logs each request there, and holds back wheels while the file `hold` exists.
 INDEX_SERVER = """
 import http.server, os, time

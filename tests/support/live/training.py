@@ -17,7 +17,7 @@ from tests.support.gpus.machines import RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
 from tests.support.homes import Attempt, Computer, Homes
 from tests.support.programs import PATIENCE_S
-from tests.support.python_jobs import PYTHON
+from tests.support.python_jobs import PYTHON, PYTORCH_LIBRARIES
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 
@@ -27,6 +27,7 @@ PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
 # Python's image, with a folder of wheels in the place of the index.
 PYTHON_WITH_WHEELS = replace(
     PYTHON,
+    tools=PYTORCH_LIBRARIES,
     contents=(*PYTHON.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
     files={"/etc/uv/uv.toml": 'no-index = true\nfind-links = ["/opt/wheels"]\n'},
 )

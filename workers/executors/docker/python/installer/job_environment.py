@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,6 +22,8 @@ from workers.executors.docker.python.installer.uv import Uv, write_requirements
 
 PYTHON: Final = JOB_ENVIRONMENT / "bin" / "python"
 PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
+# This would stand at the top of each log, so the frames of the build backend are left out.
+_TRACEBACK: Final = re.compile(r"^( *)Traceback \(most recent call last\):\n(\1 .*\n)*", re.MULTILINE)
 # The folder .git stays at home, so build backends cannot derive a version from it.
 LOCAL_BUILD_VARIABLES: Final = {
     "SETUPTOOLS_SCM_PRETEND_VERSION": "0.0.0",
@@ -80,7 +83,7 @@ def try_install_project(uv: Uv) -> str:
     except InstallError as error:
         if error.failure is not Failure.REFUSED:
             raise
-        return str(error)
+        return _TRACEBACK.sub("", str(error)).partition("\nhint:")[0].strip()
     return ""
 
 

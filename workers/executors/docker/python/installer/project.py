@@ -11,7 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-from deployments.spec.python.poetry import list_poetry_requirements
+from deployments.spec.python.poetry import list_poetry_requirements, normalize_name
 from deployments.spec.python.requirements import read_requirement_files
 from deployments.spec.python.script_block import find_script_block
 from workers.executors.docker.python.installer.protocol import JOB_FOLDER, InstallError, Order
@@ -49,8 +49,16 @@ class Project:
         """Whether the project is a package that its own tool would install, although no lock names it."""
         if self.file != PYPROJECT:
             return self.file == SETUP
-        has_backend = "build-system" in self._pyproject and self._get_tool("poetry").get("package-mode", True)
-        return bool(self._get_tool("uv").get("package", has_backend))
+        if (poetry := self._get_tool("poetry")) and not self._has_poetry_package(poetry):
+            return False
+        return bool(self._get_tool("uv").get("package", "build-system" in self._pyproject))
+
+    def _has_poetry_package(self, poetry: dict[str, Any]) -> bool:
+        """Many projects use Poetry only for their dependencies, and do not say so."""
+        name = poetry.get("name") or self._pyproject.get("project", {}).get("name", "")
+        module = normalize_name(name).replace("-", "_")
+        places = (self.folder / top / file for top in ("", "src") for file in (module, f"{module}.py"))
+        return poetry.get("package-mode", True) and ("packages" in poetry or any(map(Path.exists, places)))
 
     @cached_property
     def digest(self) -> str:
