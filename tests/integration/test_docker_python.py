@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from uv import find_uv_bin
 
+from deployments.lifecycle.allocation.rules.start_faults import should_retry_start
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from tests.support.folders import write_files
@@ -438,6 +439,16 @@ def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Ma
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
 
 
+def test_install_does_not_take_the_space_of_the_machines_owner(machine: Machine) -> None:
+    is_short = threading.Event()
+    request = machine.build_request({"requirements.txt": "alpha"}, "true", is_disk_short=is_short.is_set)
+    with machine.hold_install(request) as start:
+        is_short.set()
+        assert start.exception().cause is Cause.CACHE_FULL
+
+    assert machine.rig.docker.inspect(request.execution_id).state is ExecutionState.GONE
+
+
 def test_full_disk_is_a_passing_fault(machine: Machine) -> None:
     require("root")
     write_wheel(machine.index / "large", "large", "1", files={"large.py": "#" * (4 << 20)})
@@ -445,8 +456,8 @@ def test_full_disk_is_a_passing_fault(machine: Machine) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "small", machine.cache], check=True)
     try:
         error = machine.fail({"requirements.txt": "large"})
-        assert error.transient
-        assert "No space left on device" in error.detail
+        assert should_retry_start(error.cause, is_flagged_transient=error.transient, has_run=False)
+        assert "no space left on device" in error.detail
 
         subprocess.run(["mount", "-o", "remount,size=64m", machine.cache], check=True)
         assert machine.run({"requirements.txt": "large"}, "import large")[0].versions == {"large": "1"}

@@ -166,6 +166,8 @@ class ExecutionRequest(WorkOrder):
     covers: SecretMasks = field(default=SecretMasks(), repr=False)
     # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
     too_large: Callable[[int], str] = lambda bytes_: ""
+    # Whether the machine has used up half of the space that it keeps free for its owner.
+    is_disk_short: Callable[[], bool] = lambda: False
     progress: Callable[[str | Progress], None] = lambda text: None
     # This and `progress` raise `node.workers.stopping.Interrupted` when the start is left to another worker.
     cancelled: Callable[[], bool] = lambda: False

@@ -292,14 +292,14 @@ def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
 
 
 def _retry_on_full_disk(node: Node, work: Callable[[], Result]) -> Result:
-    steps = list(RECLAIM_STEPS_BYTES)
-    while steps:
+    # The first step may go to the caches alone. The number is fixed, because the work may fill its own cache again.
+    for shortfall_bytes in (RECLAIM_STEPS_BYTES[0], *RECLAIM_STEPS_BYTES):
         try:
             return work()
         except ExecutorError as error:
             if FULL not in error.detail.lower():
                 raise
-            if not (maintain_caches(node, steps[0]) or maintain_images(node, steps.pop(0))):
+            if not (maintain_caches(node, shortfall_bytes) or maintain_images(node, shortfall_bytes)):
                 detail = f"{error.detail}; {describe_disk_usage(node)}"
                 raise ExecutorError(error.cause, detail, transient=error.transient) from error
     return work()

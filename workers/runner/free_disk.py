@@ -118,7 +118,7 @@ def _interrupt_for_clearing(caches: Sequence[Volume], running: Collection[Alloca
             detail = f"no space is left beside its cache of {format_byte_size(cache_row.used_bytes)}, which is cleared"
             disk = measure_real_disk()
             for job in (allocation for allocation in running if allocation.pk in cache_row.charges):
-                _end_job(job, Cause.CACHE_FULL, detail, can_save=disk.free_bytes > disk.reserve_bytes // 2)
+                _end_job(job, Cause.CACHE_FULL, detail, can_save=not disk.is_short)
                 interrupted.add(job)
     return interrupted
 

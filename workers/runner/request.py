@@ -33,6 +33,7 @@ from workers.network.firewall.watch import require_verified_firewall
 from workers.runner.job import InstanceWork
 from workers.runner.proxies import get_proxy_grant
 from workers.storage.cache.folders import get_cache_folder
+from workers.storage.volume.disk_pools import measure_real_disk
 from workers.storage.volume.folders import get_owner_folder, prepare_volume_mounts
 from workers.storage.volume.limits import compute_allocation_limits
 from workers.storage.volume.machine_user import apply_machine_user
@@ -64,6 +65,7 @@ def build_execution_request(job: InstanceWork, *, make_folders: bool = True) -> 
         get_proxy_grant=partial(get_proxy_grant, allocation, order.network_of),
         ran=partial(record_instance_image, allocation, order.image),
         too_large=partial(describe_image_space_problem, allocation.node, allocation.owner_id),
+        is_disk_short=lambda: measure_real_disk().is_short,
         progress=job.report_progress,
         cancelled=job.is_cancelled,
     )

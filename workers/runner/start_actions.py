@@ -218,7 +218,7 @@ def _run_handling_errors(
         )
     detail = load_secret_masks(job.allocation).mask_text(error.detail)
     logger.info("allocation %s did not start: %s: %s", job.allocation.pk, error.cause, detail)
-    has_run = job.allocation.started_at is not None or bool(job.allocation.checkpoint)
+    has_run = job.allocation.started_at is not None or bool(job.allocation.checkpoint or job.allocation.pins)
     should_retry = should_retry_start(error.cause, is_flagged_transient=error.transient, has_run=has_run)
     if should_retry and not job.cancel_requested:
         job.retry_later(f"waiting: {detail}")

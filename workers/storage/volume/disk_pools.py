@@ -37,6 +37,11 @@ class RealDisk(NamedTuple):
     free_bytes: int
     reserve_bytes: int
 
+    @property
+    def is_short(self) -> bool:
+        """Whether half of the reserve is used up."""
+        return self.free_bytes <= self.reserve_bytes // 2
+
 
 def measure_real_disk() -> RealDisk:
     """Return the disk with the least space for jobs: that of the site's home, or that of the container engine."""

@@ -19,6 +19,7 @@ class Persistence(Enum):
 
 START_FAULTS: Final[Mapping[Cause, Persistence]] = {
     Cause.REGISTRY_UNREACHABLE: Persistence.TRANSIENT,
+    Cause.CACHE_FULL: Persistence.TRANSIENT,
     Cause.ENGINE_UNREACHABLE: Persistence.VARIES,  # it is restarting, or it is not installed
     Cause.START_FAILED: Persistence.VARIES,  # a port is in use, or the command does not exist
     Cause.IMAGE_MISSING: Persistence.VARIES,  # it was pruned during the start, or its name is wrong
@@ -43,10 +44,11 @@ def should_retry_start(cause: Cause, *, is_flagged_transient: bool, has_run: boo
     """Return whether a failed start is repeated, without using up a restart.
 
     Work that has run before outlasts every transient fault, because nobody may be there to start it again. A first
-    start waits only for its engine, so that its owner learns of a fault at once, and a bad update is rolled back.
+    start waits only for its engine and for space in its cache, so that its owner learns of a fault at once, and a bad
+    update is rolled back.
     """
     persistence = START_FAULTS.get(cause, Persistence.PERMANENT)
     is_transient = persistence is Persistence.TRANSIENT or (
         persistence is Persistence.VARIES and is_flagged_transient
     )
-    return is_transient and (has_run or cause is Cause.ENGINE_UNREACHABLE)
+    return is_transient and (has_run or cause in (Cause.ENGINE_UNREACHABLE, Cause.CACHE_FULL))

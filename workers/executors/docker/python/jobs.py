@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -22,24 +22,27 @@ from workers.executors.docker.python.runtime import list_runtime_files
 from workers.executors.docker.rules.container import format_container_name
 from workers.executors.docker.rules.documents import Config
 from workers.executors.docker.runtime_folders import update_runtime_folder
+from workers.executors.docker.starting.job_cache import find_cache_folder
 from workers.executors.order import ExecutionRequest
-from workers.storage.cache.rules import CACHE_PATH
 
 TRIES: Final = 3
 # Reading the report costs microseconds, and asking the engine milliseconds.
 POLL_S, POLLS_PER_INSPECTION = 0.02, 15
 REPORT_MAX_BYTES: Final = 256 << 10
+FILLING_BYTES: Final = 64 << 20
 OUTPUT_LINES: Final = 200
 _REPORT: Final = TypeAdapter(Report)
 
 
 class PythonJobs:
-    """The starts of Python jobs on one executor. They keep no state, so another worker can take one over."""
+    """The starts of Python jobs on one executor. Another worker can take one over at any time."""
 
     def __init__(self, executor: Executor, engine: Engine, runtime: Path) -> None:
         self._executor = executor
         self._engine = engine
         self._runtime = runtime
+        # By execution, the bytes of each try that has downloaded much before the disk was full.
+        self._full_disks = dict[str, set[int]]()
 
     def add_installer(self, request: ExecutionRequest, image: Config) -> ExecutionRequest:
         """Return the request for the job's container."""
@@ -50,30 +53,30 @@ class PythonJobs:
         self, request: ExecutionRequest, start_container: Callable[[ExecutionRequest], Execution]
     ) -> Execution:
         """Return the execution once its command starts. An installer that was killed gets a new container."""
-        if request.cache is None or not self._engine.is_local:
-            detail = "this machine's container engine cannot mount the site's files; use an image with the packages"
-            raise ExecutorError(Cause.START_FAILED, detail)
-        for try_number in count(1):
+        if not self._engine.is_local:
+            raise rules.build_no_cache_error()
+        for _ in range(TRIES):
             started = start_container(request)
             report = self._wait_for_installer(request)
+            execution = self._executor.inspect(request.execution_id)
             if report and report.step is Step.READY:
-                execution = self._executor.inspect(request.execution_id)
                 return replace(execution, pins=report.pins, notes=(*started.notes, *report.warnings))
-            ended = self._executor.inspect(request.execution_id)
-            output = self._read_output(ended)
+            if not rules.was_killed(execution):
+                self._abort(
+                    request, rules.build_install_error(execution, self._read_output(execution)), report
+                )
             self._executor.remove(request.execution_id)
-            if try_number == TRIES or not rules.was_killed(ended):
-                break
-        raise rules.build_install_error(ended, output)
+        raise ExecutorError(Cause.INSTALL_FAILED, f"the installer was killed {TRIES} times", transient=True)
 
     def _wait_for_installer(self, request: ExecutionRequest) -> Report | None:
         """Return the report once the installer is ready, or its container has ended."""
-        cache = self._find_cache_folder(request)
+        cache = self._require_cache_folder(request)
         give_up_at = time.monotonic() + NUMBERS.python_install_max_s
         for poll in count(1):
-            is_running = poll % POLLS_PER_INSPECTION or self._is_running(request)
-            report = read_report(cache, rules.get_report_name(request)) if cache else None
-            if not is_running or (report and report.step is Step.READY):
+            is_inspection = poll % POLLS_PER_INSPECTION == 0
+            has_ended = is_inspection and self._has_ended(request)
+            report = read_report(cache, rules.get_report_name(request))
+            if has_ended or (report and report.step is Step.READY):
                 break
             if request.cancelled():
                 self._abort(
@@ -81,24 +84,36 @@ class PythonJobs:
                 )
             if time.monotonic() > give_up_at:
                 self._abort(request, ExecutorError(Cause.INSTALL_FAILED, "the installation does not end"))
+            # The limits on disk space hold only for jobs that run.
+            if is_inspection and request.is_disk_short():
+                self._abort(request, rules.build_full_disk_error(), report)
             if report:
                 request.progress(rules.describe_progress(report))
             time.sleep(POLL_S)
         return report
 
-    def _is_running(self, request: ExecutionRequest) -> bool:
-        return self._executor.inspect(request.execution_id).state is ExecutionState.RUNNING
+    def _has_ended(self, request: ExecutionRequest) -> bool:
+        return self._executor.inspect(request.execution_id).state is not ExecutionState.RUNNING
 
-    def _abort(self, request: ExecutionRequest, error: ExecutorError) -> None:
+    def _abort(
+        self, request: ExecutionRequest, error: ExecutorError, report: Report | None = None
+    ) -> NoReturn:
+        """Remove the container, and raise the error. A full disk passes, unless the packages themselves fill it."""
         self._executor.remove(request.execution_id)
+        if error.cause is Cause.CACHE_FULL and report and report.received_bytes >= FILLING_BYTES:
+            self._full_disks.setdefault(request.execution_id, set()).add(report.received_bytes)
+        if len(self._full_disks.get(request.execution_id, ())) >= TRIES:
+            raise ExecutorError(Cause.DISK_LIMIT, "its packages do not fit on the machine's disk")
         raise error
 
-    def _find_cache_folder(self, request: ExecutionRequest) -> Path | None:
+    def _require_cache_folder(self, request: ExecutionRequest) -> Path:
         """Return the node's folder that the container has as its cache. The image may have chosen its user."""
         name = format_container_name(request.node_did, request.execution_id)
         with self._engine.translate_errors("inspecting the container", Cause.ENGINE_UNREACHABLE):
-            mounts = self._engine.client().inspect_container(name)["HostConfig"].get("Mounts") or ()
-        return next((Path(mount["Source"]) for mount in mounts if mount["Target"] == str(CACHE_PATH)), None)
+            cache = find_cache_folder(self._engine.client().inspect_container(name))
+        if cache is None:
+            self._abort(request, rules.build_no_cache_error())
+        return cache
 
     def _read_output(self, execution: Execution) -> str:
         with suppress(ExecutorError):

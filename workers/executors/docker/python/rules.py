@@ -35,7 +35,6 @@ STEPS: Final = {
 }
 # The end of uv's message has the cause, and its beginning names the package.
 MESSAGE_HEAD, MESSAGE_TAIL = 600, 1_800
-PASSING_FAILURES: Final = (Failure.INDEX_UNREACHABLE, Failure.DISK_FULL)
 
 
 def get_report_name(request: ExecutionRequest) -> str:
@@ -109,11 +108,24 @@ def build_install_error(execution: Execution, output: str) -> ExecutorError:
     """Return the error of a start whose installer has ended with this output."""
     if execution.had_oom_kill or execution.cause is Cause.OOM_KILLED:
         return ExecutorError(Cause.OOM_KILLED, "it ran out of memory while its packages were installed")
-    if was_killed(execution):
-        return ExecutorError(Cause.INSTALL_FAILED, "the installer was killed", transient=True)
+    if execution.exit_code == Failure.DISK_FULL:
+        return build_full_disk_error()
     if execution.cause not in (Cause.EXIT_CODE, Cause.COMPLETED):
         return ExecutorError(execution.cause or Cause.INSTALL_FAILED, execution.detail)
     message = output.strip().removeprefix("error: ")
     if len(message) > MESSAGE_HEAD + MESSAGE_TAIL:
         message = f"{message[:MESSAGE_HEAD]}\n...\n{message[-MESSAGE_TAIL:]}"
-    return ExecutorError(Cause.INSTALL_FAILED, message, transient=execution.exit_code in PASSING_FAILURES)
+    return ExecutorError(
+        Cause.INSTALL_FAILED, message, transient=execution.exit_code == Failure.INDEX_UNREACHABLE
+    )
+
+
+def build_full_disk_error() -> ExecutorError:
+    """Return the error of a start that waits for space. Its words make the node delete what it does not need."""
+    return ExecutorError(Cause.CACHE_FULL, "no space left on device for its packages", transient=True)
+
+
+def build_no_cache_error() -> ExecutorError:
+    """Return the error of a machine whose engine runs on another file system."""
+    detail = "this machine's container engine cannot mount the site's files; use an image with the packages"
+    return ExecutorError(Cause.START_FAILED, detail)
