@@ -17,7 +17,7 @@ from dmsweb.client.single_task import SingleTask, allow_free_disk, render_valid_
 
 @dataclass(frozen=True, slots=True)
 class TaskInputs:
-    """What a task takes from this computer. `folder` may be the address of a repository."""
+    """The files and values that a task takes from this computer. `folder` may be the address of a repository."""
 
     script: ScriptRun | None
     folder: Path | str | None

@@ -15,7 +15,6 @@ from tests.support.engine import connect_to_engine
 from tests.support.folders import write_files
 from tests.support.python_jobs import PYTHON, write_wheel
 from tests.support.require import ROOT, require
-from tests.support.services import wait_for
 from tests.support.site import Site
 
 pytestmark = pytest.mark.ci
@@ -89,16 +88,11 @@ def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> N
 
 
 def test_schedule_runs_a_script(site: Site, project: Path) -> None:
-    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "train.py")
+    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "--results", "out", "train.py")
     try:
-        site.cli("schedules", "run", "nightly")
-        wait_for(
-            lambda: [
-                job
-                for job in site.read("/deployments/", search="nightly")["items"]
-                if job["outcome"] == "completed"
-            ],
-            what="the scheduled run",
-        )
+        run_id = site.cli("schedules", "run", "nightly").stdout.split()[0]
+        site.cli("deployments", "wait", run_id, "--attach", "--results", "out")
     finally:
         site.cli("schedules", "delete", "nightly")
+
+    assert (project / "out/result").read_text() == "1.0 -"

@@ -1,4 +1,4 @@
-"""What the node and the installer tell each other, and the paths that both know.
+"""The messages between the node and the installer, and the paths that both know.
 
 The node passes an `Order` in a variable. The installer keeps a `Report` in the person's cache, which the node can read.
 If it fails, it prints the reason and exits with the code of a `Failure`.
@@ -47,7 +47,7 @@ class Order:
 
 
 class Step(str, Enum):
-    """What the installer is doing."""
+    """The installer's current work."""
 
     RESOLVING = "resolving"
     WAITING = "waiting"  # another job installs the same packages
