@@ -28,7 +28,7 @@ class Migration(migrations.Migration):
         migrations.AlterField(
             model_name='deployment',
             name='deadline_at',
-            field=models.DateTimeField(help_text='The time by which the deployment must be running, or else fails. Progress postpones it.', verbose_name='start deadline'),
+            field=models.DateTimeField(help_text='The time by which the deployment must be running, or else fails. Progress postpones this time.', verbose_name='start deadline'),
         ),
         migrations.AlterField(
             model_name='schedule',

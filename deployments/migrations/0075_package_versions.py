@@ -13,6 +13,6 @@ class Migration(migrations.Migration):
         migrations.AddField(
             model_name='allocation',
             name='pins',
-            field=models.JSONField(blank=True, editable=False, help_text='The versions of Python and its packages that the task has started with. Later attempts keep them.', null=True, verbose_name='package versions'),
+            field=models.JSONField(blank=True, editable=False, help_text='The versions of Python and of the packages that the task has started with, for later attempts.', null=True, verbose_name='package versions'),
         ),
     ]

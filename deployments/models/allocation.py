@@ -491,7 +491,7 @@ class Allocation(Recorded):
         null=True,
         blank=True,
         editable=False,
-        help_text="The versions of Python and its packages that the task has started with. Later attempts keep them.",
+        help_text="The versions of Python and of the packages that the task has started with, for later attempts.",
     )
     progress_bar = models.JSONField(
         null=True,

@@ -271,7 +271,7 @@ class Deployment(StatedReason, Recorded):
     )
     deadline_at = models.DateTimeField(
         "start deadline",
-        help_text="The time by which the deployment must be running, or else fails. Progress postpones it.",
+        help_text="The time by which the deployment must be running, or else fails. Progress postpones this time.",
     )
     deadline_s = models.FloatField(
         "progress timeout",

@@ -61,6 +61,8 @@ Result = TypeVar("Result")
 FULL = "no space left on device"
 # How many bytes to free before each further try to pull an image. Nobody knows its size beforehand.
 RECLAIM_STEPS_BYTES = (1, 256 << 20, 1 << 30, 4 << 30, 1 << 62)
+# Clearing a cache uses up no step, but the work may fill its own cache again each time.
+RECLAIM_TRIES = 20
 RECORDING = threading.Lock()
 PULL = "workers.tasks.images.pull"
 
@@ -292,14 +294,14 @@ def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
 
 
 def _retry_on_full_disk(node: Node, work: Callable[[], Result]) -> Result:
-    # The first step may go to the caches alone. The number is fixed, because the work may fill its own cache again.
-    for shortfall_bytes in (RECLAIM_STEPS_BYTES[0], *RECLAIM_STEPS_BYTES):
+    steps = list(RECLAIM_STEPS_BYTES)
+    for _ in range(RECLAIM_TRIES):
         try:
             return work()
         except ExecutorError as error:
             if FULL not in error.detail.lower():
                 raise
-            if not (maintain_caches(node, shortfall_bytes) or maintain_images(node, shortfall_bytes)):
+            if not (steps and (maintain_caches(node, steps[0]) or maintain_images(node, steps.pop(0)))):
                 detail = f"{error.detail}; {describe_disk_usage(node)}"
                 raise ExecutorError(error.cause, detail, transient=error.transient) from error
     return work()
