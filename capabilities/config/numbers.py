@@ -373,8 +373,12 @@ class Numbers(BidNumbers):
     # Executors.
     docker_timeout_s: float = 60.0
     docker_pull_timeout_s: float = 1_800.0  # a pull fails after so long without progress
-    # Only against an installer that is busy forever. One that stands still misses its deadline much earlier.
-    python_install_max_s: float = 43_200.0
+    python_install_idle_s: float = (
+        1_800.0  # an installation of a job's packages fails after so long without progress
+    )
+    python_install_max_s: float = (
+        43_200.0  # against a build that computes forever, for which nobody is billed
+    )
     docker_progress_s: float = 5.0
     docker_pull_retry_s: float = 30.0
     docker_public_s: float = 10.0  # for a registry to say whether everybody may have an image

@@ -88,7 +88,7 @@ def _link_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> li
             if not row.node.site and not row.execution_id:
                 attempt = max(attempt, predecessor.attempt)
             Allocation.objects.filter(pk=row.pk).update(
-                replaces=predecessor, attempt=attempt, pins=predecessor.pins
+                replaces=predecessor, attempt=attempt, pins=predecessor.pins or row.pins
             )
             inherit_results(deployment, row, predecessor)
     return keys

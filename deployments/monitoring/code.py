@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from deployments.spec.ensemble.job_defaults import COMMIT, UNCOMMITTED
 from deployments.spec.python.pins import Pins
+
+# The keys in a deployment's `metadata` for the commit, and for whether the project's files differed from it.
+COMMIT, UNCOMMITTED = "git_commit", "git_changes"
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,5 +89,7 @@ def _store_value(session: SiteSession, name: str, value: str) -> str:
     except SiteRefusal as refusal:
         if not refusal.rejects_unknown_field("Numbered"):
             raise
-        hint = f"upgrade the site, or use {DMS} secrets set {name} and -e '{name}=${{secret:{name}}}'"
+        hint = (
+            f"upgrade the site, or use {DMS} secrets set {name}, and then pass -e '{name}=${{secret:{name}}}'"
+        )
         raise Refusal(refusal.code, "--secret needs a site of release 0.7", hint=hint) from None

@@ -106,7 +106,8 @@ def test_image_without_a_shell_keeps_its_command_and_stop_signal(
 @pytest.mark.parametrize("tty", [False, True])
 def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: Rig, tty: bool) -> None:
     variables = ["discovery.type=a b", "PYTHONHOME=/nowhere", "LD_PRELOAD=/missing.so", "LD_LIBRARY_PATH=/x"]
-    params = {"environment": variables, "user": "1234", "working_directory": "/tmp", "tty": tty}
+    variables += ["OMP_NUM_THREADS=3", "PYTHON_CPU_COUNT=3"]  # only a job has defaults for these
+    params = {"environment": variables, "user": "65534", "working_directory": "/tmp", "tty": tty}
     _, job = rig.run("sh", "-c", DESCRIBE, params=params)
     _, service = rig.run("sh", "-c", DESCRIBE, params=params, type="service")
     assert "LD_PRELOAD=/missing.so" in job

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from uv import find_uv_bin
 
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.start_faults import should_retry_start
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
@@ -23,6 +24,7 @@ from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel, write
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.docker.python import jobs
 from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import Mount
 from workers.storage.cache.folders import get_cache_folder
@@ -194,6 +196,12 @@ dependencies = { missing = "*" }
 requires = ["poetry-core"]
 build-backend = "poetry.core.masonry.api"
 """
+LOCK_BY_PYTHON = """
+package = [
+    { name = "beta", version = "0.9", markers = "python_version < '3.10'" },
+    { name = "beta", version = "1.0", markers = { main = "python_version >= '3.10'" } },
+]
+"""
 PYLOCK = f"""lock-version = "1.0"
 created-by = "pip"
 [[packages]]
@@ -216,13 +224,14 @@ STANDARD = (
             {"pyproject.toml": POETRY, "poetry.lock": '[[package]]\nname = "beta"\nversion = "1.0"'},
             {"beta": "1.0"},
         ),
+        ({"pyproject.toml": POETRY, "poetry.lock": LOCK_BY_PYTHON}, {"beta": "1.0"}),
         ({"pyproject.toml": STANDARD}, {"beta": "2.0", "gamma": "1.0"}),
         ({"pylock.toml": PYLOCK}, {"beta": "1.0"}),
         ({"train.py": '# /// script\n# dependencies = ["beta<2"]\n# ///\n'}, {"beta": "1.1"}),
         ({"requirements.txt": "\ufeff-r more/base.txt\r\n", "more/base.txt": "beta  # why"}, {"beta": "2.0"}),
         ({}, {}),
     ],
-    ids=["poetry", "poetry.lock", "pyproject", "pylock", "script", "requirements", "nothing"],
+    ids=["poetry", "poetry.lock", "markers", "pyproject", "pylock", "script", "requirements", "nothing"],
 )
 def test_each_kind_of_project_gets_its_packages_and_its_modules(machine: Machine, files, versions) -> None:
     for version in ("1.1", "2.0"):
@@ -272,7 +281,7 @@ def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
             subprocess.run([*git, *words], cwd=repository, check=True, capture_output=True)
 
     def run_job(**changes):
-        files = {"requirements.txt": "tools @ git+file:///repository"}
+        files = {"requirements.txt": "-e git+file:///repository#egg=tools\n-r more.txt", "more.txt": "beta"}
         request = machine.build_request(files, "python", "-c", "import tools", **changes)
         return machine.finish(replace(request, mounts=(*request.mounts, Mount(repository, "/repository"))))
 
@@ -298,6 +307,21 @@ def test_project_that_is_no_valid_package_runs_with_a_short_warning(machine: Mac
     assert output.startswith("warning: the project's modules can be imported, but it cannot be installed")
     assert "ValueError: two top-level packages" in output and "Traceback" not in output
     assert output.endswith("trained")
+
+
+def test_project_that_takes_its_version_from_git_is_resolved_without_it(machine: Machine) -> None:
+    backend = """
+import os, shutil
+def build_wheel(folder, *_):
+    return os.path.basename(shutil.copy(f"lab-{os.environ['SETUPTOOLS_SCM_PRETEND_VERSION']}-py3-none-any.whl", folder))
+"""
+    pyproject = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
+    request = machine.build_request(
+        {"requirements.txt": ".", "pyproject.toml": pyproject, "backend.py": backend}, "true"
+    )
+    write_wheel(request.mounts[0].source, "lab", "0.0.0", requires=["beta"])
+
+    assert machine.finish(request)[0].versions == {"beta": "1.0"}
 
 
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:
@@ -437,6 +461,16 @@ def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Ma
         module.write_text("")
 
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
+
+
+def test_install_that_stands_still_is_given_up_for_now(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with machine.hold_install(machine.build_request({"requirements.txt": "alpha"}, "true")) as start:
+        monkeypatch.setattr(jobs, "NUMBERS", replace(NUMBERS, python_install_idle_s=2.5))
+        error = start.exception()
+
+    assert (error.detail, error.transient) == ("the installation stands still", True)
 
 
 def test_install_does_not_take_the_space_of_the_machines_owner(machine: Machine) -> None:

@@ -9,8 +9,6 @@ from typing import Final
 SINGLE_JOB_NAME: Final = "main"
 # Without it, `print` shows nothing until 8 KiB have come together, and a stop loses that text.
 UNBUFFERED: Final = "PYTHONUNBUFFERED"
-# The keys in `metadata` for the Git commit of a script's project, and for whether its files differed from that.
-COMMIT, UNCOMMITTED = "git_commit", "git_changes"
 LONGEST_NAME: Final = 60
 
 

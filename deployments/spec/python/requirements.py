@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-_INCLUDE: Final = re.compile(r"^\s*(?:--requirement|--constraint|-r|-c)[ =]*(\S+)", re.MULTILINE)
+INCLUDE: Final = re.compile(r"^\s*(?:--requirement|--constraint|-r|-c)[ =]*(\S+)", re.MULTILINE)
 
 
 def read_requirement_files(name: str, read_text: Callable[[str], str]) -> dict[str, str]:
@@ -22,6 +22,6 @@ def read_requirement_files(name: str, read_text: Callable[[str], str]) -> dict[s
         if path not in texts:
             texts[path] = read_text(path)
             waiting += [
-                posixpath.join(posixpath.dirname(path), other) for other in _INCLUDE.findall(texts[path])
+                posixpath.join(posixpath.dirname(path), other) for other in INCLUDE.findall(texts[path])
             ]
     return texts

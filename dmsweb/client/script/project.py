@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import os
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -38,6 +39,13 @@ class Project:
     dependencies: Dependencies | None = None
     workspace_member: str = ""
     is_personal: bool = False
+
+    def find_enclosing_folder(self) -> Path:
+        """Return the folder that also has the included requirements, as after `-r ../base.txt`, if that can travel."""
+        names = self.dependencies.companions if self.dependencies else ()
+        files = [Path(os.path.normpath(self.folder / name)) for name in names if name.startswith("../")]
+        folders = list_candidate_folders(self.folder)
+        return next((top for top in folders if all(file.is_relative_to(top) for file in files)), self.folder)
 
     def choose_image(self) -> str:
         """Return the image with the Python that the project asks for. Raises Refusal."""

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_version_at_least
-from deployments.spec.ensemble.job_defaults import COMMIT, UNCOMMITTED, derive_job_name
+from deployments.monitoring.code import COMMIT, UNCOMMITTED
+from deployments.spec.ensemble.job_defaults import derive_job_name
 from deployments.spec.ensemble.workload.model import FEATURES_SINCE
 from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
 from deployments.spec.python.images import VERSION_FILE
@@ -64,11 +65,13 @@ class ScriptRun:
         if isinstance(upload, str):
             raise InvalidArgument("a script runs from a folder of this computer; clone the repository first")
         command = parse_project_command(words) if options.project else parse_script_command(words)
-        origin, upload = command.file.parent if command.file else Path.cwd(), upload and upload.resolve()
+        # A module is found from the working directory, which must therefore travel.
+        origin = Path.cwd() if command.file is None or command.file_index is None else command.file.parent
+        upload = upload and upload.resolve()
         if upload and not origin.is_relative_to(upload):
             raise InvalidArgument(f"--upload {upload} does not contain {command.file or origin}")
-        project = find_project(origin, command.file, within=upload)
-        if project.is_personal and not (command.file or upload):
+        project = find_project(origin, None if command.file_index is None else command.file, within=upload)
+        if project.is_personal and command.file_index is None and not upload:
             raise InvalidArgument(f"{origin} is no project; change into the project's folder")
         if (options.extras or options.groups) and not (
             project.dependencies and project.dependencies.has_extras
@@ -78,10 +81,9 @@ class ScriptRun:
             )
         if upload and not project.folder.is_relative_to(upload):
             project = replace(project, folder=upload)
-        folder = upload or project.folder
-        return cls(
-            command, options, project, folder, Path.cwd() if Path.cwd().is_relative_to(folder) else folder
-        )
+        folder = upload or project.find_enclosing_folder()
+        start = Path.cwd() if Path.cwd().is_relative_to(folder) else project.folder
+        return cls(command, options, project, folder, start)
 
     def complete_task(self, task: SingleTask) -> SingleTask:
         """Return the task that runs the script with the options of `task`. Raises InvalidArgument or Refusal."""

@@ -30,7 +30,9 @@ def update_runtime_folder(
             _copy_files(files, staged)
             complete(staged)
             (staged / DIGEST).write_text(digest)
-            shutil.rmtree(folder, ignore_errors=True)  # running jobs have loaded all that they need
+            shutil.rmtree(
+                folder, ignore_errors=True
+            )  # a job that still needs it is starting, and starts again
             staged.rename(folder)
         finally:
             shutil.rmtree(staged, ignore_errors=True)

@@ -195,7 +195,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             held_bytes=0,
             warnings="\n".join(report.notes),
             image_check=image_check,
-            pins=dump_pins(report.pins),
+            pins=dump_pins(report.pins) or row.pins,
             **build_initial_health_fields(resolve_health_check(own_check, image_check)),
         )
         AllocationAttempt.objects.filter(allocation=row.pk, ended_at=None).update(started_at=report.at)

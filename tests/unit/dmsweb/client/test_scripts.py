@@ -174,6 +174,21 @@ def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch)
     assert workload.python.dependencies == "pyproject.toml"
 
 
+def test_included_requirements_above_the_project_travel(site, top):
+    write_files(top, {"base.txt": "", "demo/requirements.txt": "-r ../base.txt", "demo/go.py": ""})
+
+    assert site.submit("demo/go.py").python.project == "/work/demo"
+    assert "base.txt" in site.files
+
+
+def test_module_runs_from_the_working_directory(site, top):
+    write_files(top, ["pack/requirements.txt", "pack/main.py"])
+
+    site.submit("python", "-m", "pack.main")
+
+    assert "pack/main.py" in site.files
+
+
 def test_member_of_a_workspace_takes_the_workspace_along(site, top):
     workspace = '[tool.uv.workspace]\nmembers = ["libs/*"]\nexclude = ["libs/own"]'
     write_files(top, {"uv.lock": "", "pyproject.toml": workspace})

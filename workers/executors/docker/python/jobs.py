@@ -71,7 +71,8 @@ class PythonJobs:
     def _wait_for_installer(self, request: ExecutionRequest) -> Report | None:
         """Return the report once the installer is ready, or its container has ended."""
         cache = self._require_cache_folder(request)
-        give_up_at = time.monotonic() + NUMBERS.python_install_max_s
+        progress, began_at = "", time.monotonic()
+        advanced_at = began_at
         for poll in count(1):
             is_inspection = poll % POLLS_PER_INSPECTION == 0
             has_ended = is_inspection and self._has_ended(request)
@@ -82,13 +83,19 @@ class PythonJobs:
                 self._abort(
                     request, ExecutorError(Cause.STOPPED, "cancelled while its packages were installed")
                 )
-            if time.monotonic() > give_up_at:
+            if time.monotonic() - began_at > NUMBERS.python_install_max_s:
                 self._abort(request, ExecutorError(Cause.INSTALL_FAILED, "the installation does not end"))
             # The limits on disk space hold only for jobs that run.
             if is_inspection and request.is_disk_short():
                 self._abort(request, rules.build_full_disk_error(), report)
-            if report:
-                request.progress(rules.describe_progress(report))
+            if report and progress != (text := rules.describe_progress(report)):
+                progress, advanced_at = text, time.monotonic()
+            if time.monotonic() - advanced_at > NUMBERS.python_install_idle_s:
+                self._abort(
+                    request,
+                    ExecutorError(Cause.INSTALL_FAILED, "the installation stands still", transient=True),
+                )
+            request.progress(progress)
             time.sleep(POLL_S)
         return report
 

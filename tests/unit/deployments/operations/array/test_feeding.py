@@ -167,6 +167,29 @@ def test_a_task_on_a_lost_node_runs_again_without_using_a_retry(site: People) ->
     assert Deployment.objects.get(pk=first).stopping
 
 
+def test_later_tasks_and_tries_keep_the_package_versions_of_the_first(site):
+    Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
+    job = factories.make_allocation(
+        executor="docker", execution={"type": "docker", "image": "a", "python": {}}
+    )
+    array = batch(site, "0-1%1", Ensemble=factories.make_ensemble({"main": job}), Retries=1)
+    pins = {"inputs": "a", "python": "3.12.1", "versions": {"torch": "2.9.1"}, "commits": {}}
+    Allocation.objects.update(pins=pins)
+    array.end(0, 1)
+    array.turn()
+    assert array.task(1).deployment.allocations.get().pins == pins
+
+    newer = pins | {"versions": {"torch": "2.10.0"}}
+    array.task(1).deployment.allocations.update(pins=newer)
+    array.end(1, 1)
+    for later_s in (0, 3600):
+        array.turn(later_s=later_s)
+    array.end(0)
+    array.turn(later_s=7200)
+
+    assert [array.task(index).deployment.allocations.get().pins for index in (0, 1)] == [pins, newer]
+
+
 @pytest.mark.parametrize(("is_lost", "checkpoint"), [(True, "c" * 64), (False, None)])
 def test_next_try_gets_the_last_copy_of_the_results_only_after_a_lost_machine(site, is_lost, checkpoint):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})

@@ -18,20 +18,12 @@ from workers.executors.docker.python.installer.protocol import (
     InstallError,
 )
 from workers.executors.docker.python.installer.shared_environment import get_site_packages
-from workers.executors.docker.python.installer.uv import Uv, write_requirements
+from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
 
 PYTHON: Final = JOB_ENVIRONMENT / "bin" / "python"
 PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
 # This would stand at the top of each log, so the frames of the build backend are left out.
 _TRACEBACK: Final = re.compile(r"^( *)Traceback \(most recent call last\):\n(\1 .*\n)*", re.MULTILINE)
-# The folder .git stays at home, so build backends cannot derive a version from it.
-LOCAL_BUILD_VARIABLES: Final = {
-    "SETUPTOOLS_SCM_PRETEND_VERSION": "0.0.0",
-    "PDM_BUILD_SCM_VERSION": "0.0.0",
-    "POETRY_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
-    "UV_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
-    "UV_LINK_MODE": "copy",  # the cache is another file system
-}
 
 
 def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
@@ -69,7 +61,11 @@ def _write_program(name: str, content: bytes) -> None:
 def install_local_packages(uv: Uv, requirements: Sequence[str]) -> None:
     """Build and install packages from the project's files. The cached build backend comes first, and needs no index."""
     arguments = ("--requirements", write_requirements("local", requirements))
-    variables = {**LOCAL_BUILD_VARIABLES, **os.environ}
+    variables = {
+        **VERSION_VARIABLES,
+        "UV_LINK_MODE": "copy",
+        **os.environ,
+    }  # the cache is another file system
     try:
         uv.install(JOB_ENVIRONMENT, "--offline", *arguments, variables=variables)
     except InstallError:

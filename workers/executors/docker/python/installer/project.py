@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from deployments.spec.python.poetry import list_poetry_requirements, normalize_name
-from deployments.spec.python.requirements import read_requirement_files
+from deployments.spec.python.requirements import INCLUDE, read_requirement_files
 from deployments.spec.python.script_block import find_script_block
 from workers.executors.docker.python.installer.protocol import JOB_FOLDER, InstallError, Order
 from workers.executors.docker.python.installer.toml import format_toml_table, parse_toml
+from workers.executors.docker.python.installer.uv import write_requirements
 
 PYPROJECT, UV_LOCK, POETRY_LOCK, SETUP = "pyproject.toml", "uv.lock", "poetry.lock", "setup.py"
 _RELATIVE_PATH: Final = re.compile(r"""\bpath *= *["'](?!/)""")
+_EDITABLE_REPOSITORY: Final = re.compile(r"^\s*(-e|--editable)[ =]*(?=git\+)", re.MULTILINE)
 _INDEX_OPTION: Final = re.compile(
     r"^\s*(?:-i|-f|--index-url|--extra-index-url|--find-links|--no-index|--trusted-host)\b.*", re.MULTILINE
 )
@@ -107,6 +109,8 @@ class Project:
             return _write_project(
                 [_RELATIVE_PATH.sub(lambda match: f"{match[0]}{folder}/", self._script_block)]
             )
+        if self.has_requirements and _EDITABLE_REPOSITORY.search(self.read_text(self.file)):
+            return [self._copy_without_editable_repositories()]
         if self.file != PYPROJECT:
             return [self.file, *self.list_selection_options()] if self.file else []
         if self._get_tool("poetry"):
@@ -116,14 +120,25 @@ class Project:
         default_groups = [f"--group={name}" for name in groups if defaults == "all" or name in defaults]
         return [self.file, *self.list_selection_options(), *default_groups]
 
-    def map_poetry_versions(self) -> dict[str, list[str]]:
-        """Return the versions in Poetry's lock file, which has several of a package if platforms differ."""
-        versions: dict[str, list[str]] = {}
+    def map_poetry_versions(self) -> dict[str, list[tuple[str, str]]]:
+        """Return the versions of each package in Poetry's lock file, with their markers."""
+        versions: dict[str, list[tuple[str, str]]] = {}
         if self.file == PYPROJECT and self._get_tool("poetry"):
             for package in parse_toml(self.read_text(POETRY_LOCK), POETRY_LOCK).get("package", ()):
+                markers = package.get("markers", "")  # or one for each group
+                marker = (
+                    markers if isinstance(markers, str) else " or ".join(map("({})".format, markers.values()))
+                )
                 if package.get("source", {}).get("type", "legacy") == "legacy":
-                    versions.setdefault(package["name"], []).append(package["version"])
+                    versions.setdefault(package["name"], []).append((package["version"], marker))
         return versions
+
+    def _copy_without_editable_repositories(self) -> Path:
+        """Return the requirements without `-e` before `git+`, which pip accepts and uv refuses."""
+        text = _INDEX_OPTION.sub("", _EDITABLE_REPOSITORY.sub("", self.read_text(self.file)))
+        folder = (self.folder / self.file).parent
+        text = INCLUDE.sub(lambda match: match[0].replace(match[1], str(folder / match[1])), text)
+        return write_requirements("requirements", [text])
 
     def _convert_poetry_project(self) -> list[str | Path]:
         """Write a standard project with the same requirements and indexes. uv would ask Poetry to build a package."""

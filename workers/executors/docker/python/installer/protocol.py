@@ -58,7 +58,7 @@ class Step(str, Enum):
 
 @dataclass(frozen=True)
 class Report:
-    """The installer's state. `busy_s` grows only while bytes arrive or uv computes."""
+    """The installer's state. `busy_s` grows only while an installer of this person gets bytes or computes."""
 
     step: Step
     received_bytes: int = 0

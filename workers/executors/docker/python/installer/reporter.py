@@ -17,6 +17,8 @@ from workers.executors.docker.python.installer.protocol import REPORTS, Order, R
 INTERVAL_S: Final = 1
 # A connection that hangs still causes a few packets and clock ticks.
 IDLE_BYTES, IDLE_TICKS = 2_000, 2
+# Each installer touches this file while it works.
+HEARTBEAT: Final = "heartbeat"
 # A node that was off reads the report when it is back.
 KEEP_S: Final = 30 * 86_400
 
@@ -27,6 +29,7 @@ class Reporter:
     def __init__(self, order: Order) -> None:
         self._path = Path(order.cache, REPORTS, order.report_name)
         self._path.parent.mkdir(exist_ok=True)
+        self._heartbeat = self._path.with_name(HEARTBEAT)
         self._report = Report(Step.RESOLVING)
         self._lock = threading.Lock()
         threading.Thread(target=self._watch_activity, daemon=True).start()
@@ -58,9 +61,10 @@ class Reporter:
                 report = self._report
                 if report.step is Step.READY:
                     return
-                # The job for which this one waits has a deadline of its own.
-                is_busy = report.step is Step.WAITING or ticks - last_ticks > IDLE_TICKS
-                if is_busy or received - last_bytes > IDLE_BYTES:
+                if ticks - last_ticks > IDLE_TICKS or received - last_bytes > IDLE_BYTES:
+                    self._heartbeat.touch()
+                # uv makes the jobs of a person wait for each other's downloads and builds, so their work counts, too.
+                if self._heartbeat.stat().st_mtime > time.time() - 1.5 * INTERVAL_S:
                     busy_s = report.busy_s + INTERVAL_S
                     self._write(replace(report, received_bytes=received - first_bytes, busy_s=busy_s))
             last_bytes, last_ticks = received, ticks

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ from workers.executors.docker.python.installer.resolution import (
     map_versions,
     parse_requirements,
 )
-from workers.executors.docker.python.installer.uv import Uv, write_requirements
+from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
 
 OUTPUT: Final = JOB_FOLDER / "resolved.txt"
 OUTPUT_OPTIONS: Final = (
@@ -28,6 +28,28 @@ OUTPUT_OPTIONS: Final = (
     "--emit-index-annotation",
     f"--output-file={OUTPUT}",
 )
+# The cache may know enough. And a project may only lack its version, which other packages must not be given.
+FALLBACKS: Final = {Failure.INDEX_UNREACHABLE: {"UV_OFFLINE": "1"}, Failure.REFUSED: VERSION_VARIABLES}
+
+
+def format_constraint(name: str, operator: str, version: str, marker: str = "") -> str:
+    """Return a line that leaves the choice of PyTorch's build, such as +cu126, and of its libraries to the machine."""
+    if BUILD_LIBRARY.fullmatch(name):
+        return ""
+    return f"{name}{operator}{version.partition('+')[0]}" + (f" ; {marker}" if marker else "")
+
+
+def list_poetry_constraints(project: Project) -> list[str]:
+    """Return the versions in poetry.lock. It has several of a package if they depend on Python or the platform."""
+    constraints = []
+    for name, entries in project.map_poetry_versions().items():
+        if len(entries) == 1:
+            constraints.append(format_constraint(name, "==", entries[0][0]))
+        elif all(marker for _, marker in entries):
+            constraints += [format_constraint(name, "==", version, marker) for version, marker in entries]
+        else:  # Poetry 1 does not say which, but sorts them
+            constraints.append(format_constraint(name, "<=", entries[-1][0]))
+    return constraints
 
 
 class Resolver:
@@ -46,34 +68,33 @@ class Resolver:
         sources: list[str | Path] = [write_requirements("with", additions)] if additions else []
         if project.has_lock_file:
             locked = list_locked_requirements(project, self._uv)
-            fixed = list(filter(None, map(Requirement.find_version, locked)))
+            versions = filter(None, map(Requirement.find_version, locked))
+            constraints = [
+                format_constraint(name, "==", version, marker) for name, version, marker in versions
+            ]
         else:
             sources, locked = [*project.list_sources(), *sources], []
-            poetry_versions = project.map_poetry_versions().items()
-            fixed = [(name, versions[0], "") for name, versions in poetry_versions if len(versions) == 1]
-        fixed += [(name, version, "") for name, version in self._versions.items()]
-        return Resolution(self._compile_for_cards(sources, fixed) if sources else [], locked)
+            constraints = list_poetry_constraints(project)
+        constraints += [format_constraint(name, "==", version) for name, version in self._versions.items()]
+        return Resolution(self._compile_for_cards(sources, constraints) if sources else [], locked)
 
     def _compile_for_cards(
-        self, sources: Sequence[str | Path], fixed: Iterable[tuple[str, str, str]]
+        self, sources: Sequence[str | Path], constraints: Sequence[str]
     ) -> list[Requirement]:
         """Resolve with the project's own indexes, and again with PyTorch's if its build does not fit the machine."""
-        # The constraints leave the choice of PyTorch's build, such as +cu126, and of its libraries to the machine.
-        constraints = [
-            f"{name}=={version.partition('+')[0]}" + (f" ; {marker}" if marker else "")
-            for name, version, marker in fixed
-            if not BUILD_LIBRARY.fullmatch(name)
-        ]
         arguments = [*sources, "--constraints", write_requirements("constraints", constraints)]
         if self._commits:
             arguments += ["--overrides", write_requirements("commits", self._list_pinned_commits(sources))]
-        requirements = self._compile_even_offline(arguments)
+        requirements = self._compile_with_fallback(arguments, {})
         if variables := choose_torch_variables(self._order, map_versions(requirements)):
             try:
-                return self._compile(arguments, variables)
+                return self._compile_with_fallback(arguments, variables)
             except InstallError as error:
                 # The first build still works on the CPU, and a job with a GPU is told if it does not fit.
-                if error.failure in (Failure.KILLED, Failure.DISK_FULL):
+                # But one that has had such a build before waits for it.
+                had_own_build = self._order.gpu_platform and "+" in self._versions.get("torch", "")
+                passing = () if had_own_build else (Failure.INDEX_UNREACHABLE,)
+                if error.failure not in (Failure.REFUSED, *passing):
                     raise
         return requirements
 
@@ -81,17 +102,19 @@ class Resolver:
         """Return the requirements from Git with their earlier commits. Only the project may name the repositories."""
         return [
             requirement.replace_commit(self._commits[found[0]])
-            for requirement in self._compile_even_offline(sources)
+            for requirement in self._compile_with_fallback(sources, {})
             if (found := requirement.find_commit()) and found[0] in self._commits
         ]
 
-    def _compile_even_offline(self, arguments: Sequence[str | Path]) -> list[Requirement]:
+    def _compile_with_fallback(
+        self, arguments: Sequence[str | Path], variables: Mapping[str, str]
+    ) -> list[Requirement]:
         try:
-            return self._compile(arguments, {})
+            return self._compile(arguments, variables)
         except InstallError as error:
-            if error.failure is Failure.INDEX_UNREACHABLE:
-                with suppress(InstallError):  # the cache may know enough
-                    return self._compile(arguments, {"UV_OFFLINE": "1"})
+            if error.failure in FALLBACKS:
+                with suppress(InstallError):
+                    return self._compile(arguments, {**variables, **FALLBACKS[error.failure]})
             raise
 
     def _compile(self, arguments: Sequence[str | Path], variables: Mapping[str, str]) -> list[Requirement]:

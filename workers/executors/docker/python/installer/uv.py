@@ -22,6 +22,15 @@ PASSING_FAULTS: Final = {
     "Could not resolve host": Failure.INDEX_UNREACHABLE,
     "Failed to connect to": Failure.INDEX_UNREACHABLE,
 }
+# The folder .git stays at home, so build backends cannot derive a project's version from it.
+VERSION_VARIABLES: Final = {
+    "SETUPTOOLS_SCM_PRETEND_VERSION": "0.0.0",
+    "PDM_BUILD_SCM_VERSION": "0.0.0",
+    "POETRY_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
+    "UV_DYNAMIC_VERSIONING_BYPASS": "0.0.0",
+}
+# By default, uv waits only five minutes for another job that downloads or builds the same package.
+LOCK_TIMEOUT_S: Final = 86_400
 # A project's settings may insist on another release of uv, and a job has only the site's.
 OTHER_UV_REQUIRED: Final = "Required uv version"
 # uv does not read pip's variables, with which an image or a job may choose its index.
@@ -44,11 +53,13 @@ class Uv:
 
     def run(self, *arguments: str | Path, variables: Mapping[str, str] | None = None) -> None:
         """Run a command, or raise InstallError with uv's message."""
+        if not UV.exists():
+            raise InstallError("the site was upgraded during the installation", Failure.KILLED)
         from_pip = {ours: os.environ[pips] for pips, ours in PIP_VARIABLES.items() if pips in os.environ}
         done = subprocess.run(
             [UV, "--quiet", "--color=never", "--no-python-downloads", *arguments],
             cwd=self.project,
-            env={**from_pip, **os.environ, **(variables or {})},
+            env={"UV_LOCK_TIMEOUT": str(LOCK_TIMEOUT_S), **from_pip, **os.environ, **(variables or {})},
             stdin=subprocess.DEVNULL,  # the input is the command's
             capture_output=True,
             check=False,
