@@ -26,7 +26,7 @@ from docker.models.containers import Container
 from dmsweb.testbed.shell import build_netns_prefix
 from tests.support.connections import pool_sites
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite, create_testbed
+from tests.support.testbed import Bed, BedSite, HomeSite, create_testbed
 from workers.executors.base import LABEL
 
 TIMEOUT_S = 120
@@ -230,7 +230,11 @@ def open_terminal(computer: Computer, folder: Path, *arguments: str) -> Iterator
         "-m",
         "dmsweb.cli",
     ]
-    command = site.build_command_line(*arguments) if site.is_bare else [*command, *arguments]
+    command = (
+        site.build_command_line(*arguments)
+        if isinstance(site, HomeSite) and site.is_bare
+        else [*command, *arguments]
+    )
     with tempfile.NamedTemporaryFile() as screen:
         process = subprocess.Popen(
             ["env", "--default-signal=HUP", *command],  # the tests themselves may run under nohup
