@@ -297,11 +297,11 @@ def fetch_site_release(session: SiteSession) -> str:
     return ""
 
 
-def allow_free_disk(session: SiteSession, task: SingleTask) -> SingleTask:
+def allow_free_disk(session: SiteSession, task: SingleTask, release: str) -> SingleTask:
     """Return a task for which no disk size was given. It may use the free disk, unless its site is too old."""
     if task.sleep_after:  # a service keeps its files, so it keeps a fixed limit
         return task
-    if is_version_at_least(fetch_site_release(session), FREE_DISK_SINCE):
+    if is_version_at_least(release, FREE_DISK_SINCE):
         return replace(task, uses_free_disk=True)
     session.output.log(
         f"the site runs a release before {FREE_DISK_SINCE}, so the job may write only {DISK}; --disk gives it more"

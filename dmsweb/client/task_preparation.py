@@ -12,7 +12,13 @@ from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.script.script_run import ScriptRun, require_script_support
 from dmsweb.client.session import SiteSession
-from dmsweb.client.single_task import SingleTask, allow_free_disk, render_valid_ensemble, upload_task_folder
+from dmsweb.client.single_task import (
+    SingleTask,
+    allow_free_disk,
+    fetch_site_release,
+    render_valid_ensemble,
+    upload_task_folder,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +80,12 @@ def prepare_task(
         upload = prepare_upload(
             session, inputs.folder, script.complete_upload_options(options) if script else options
         )
+    release = fetch_site_release(session) if script or not disk else ""
     if script and isinstance(upload, SelectedUpload):
-        require_script_support(session)
+        require_script_support(release)
         task = replace(task, metadata=script.describe_commit(upload))
     if not disk:
-        task = allow_free_disk(session, task)
+        task = allow_free_disk(session, task, release)
     task = add_secrets(session, task, inputs.secret_values)
     ensemble = render_valid_ensemble(task)
     check_price(ensemble)

@@ -27,8 +27,7 @@ from dmsweb.client.script.command import (
 )
 from dmsweb.client.script.hints import explain_misplaced_option, explain_missing_module
 from dmsweb.client.script.project import Project, find_project
-from dmsweb.client.session import SiteSession
-from dmsweb.client.single_task import FOLDER, SingleTask, fetch_site_release
+from dmsweb.client.single_task import FOLDER, SingleTask
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,9 +174,8 @@ class ScriptRun:
         return word
 
 
-def require_script_support(session: SiteSession) -> None:
-    """Refuse a site that would run the script without its packages."""
-    release = fetch_site_release(session)
+def require_script_support(release: str) -> None:
+    """Refuse a site whose release would run the script without its packages."""
     if release and not is_version_at_least(release, FEATURES_SINCE[PYTHON]):
         detail = f"the site runs release {release}, and scripts need release {FEATURES_SINCE[PYTHON]}"
         raise Refusal("site_too_old", detail, hint="upgrade the site, or run the script with an image")
