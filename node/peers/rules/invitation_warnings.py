@@ -10,7 +10,7 @@ from node.site.rules import CONNECT_COMMAND, list_site_invitation_warnings
 def list_link_warnings(link: InvitationLink, mode: ConnectionMode, *, may_consent: bool) -> list[str]:
     """Return the warnings about a new link. `may_consent`: the inviter can change the mode."""
     if link.endpoint is not None:
-        return _list_endpoint_warnings(link, link.endpoint, mode)
+        return _list_endpoint_warnings(link.endpoint, mode)
     warnings = list_site_invitation_warnings(link.addresses)
     if not warnings and POOL in link.offers and mode is ConnectionMode.NOT_ASKED:
         warnings.append(
@@ -21,18 +21,11 @@ def list_link_warnings(link: InvitationLink, mode: ConnectionMode, *, may_consen
     return warnings
 
 
-def _list_endpoint_warnings(
-    link: InvitationLink, endpoint: EndpointAddress, mode: ConnectionMode
-) -> list[str]:
+def _list_endpoint_warnings(endpoint: EndpointAddress, mode: ConnectionMode) -> list[str]:
     warnings = []
     if mode is ConnectionMode.ANYWHERE and not endpoint.relay_url:
         warnings.append(
             "this site has reached no relay, so the link may work only within its network. "
             "Check the internet connection, and invite again"
-        )
-    # Earlier releases know no endpoints, and refuse plain HTTP by default.
-    if all(address.startswith("http://") for address in link.addresses):
-        warnings.append(
-            "only a site of release 0.6 or later can use this link, because this site has no HTTPS address"
         )
     return warnings

@@ -12,8 +12,6 @@ from node.peers.rules.endpoint import ConnectionMode, is_loopback_address
 from node.peers.rules.invitations import InvitationLink
 from node.site.rules import CONNECT_COMMAND, LISTEN_HINT, find_loopback_only_host
 
-# The first release with the iroh endpoint and the callback.
-CALLBACK_SINCE: Final = "0.6.0"
 _LISTEN_ELSEWHERE: Final = f"`DMS_TLS=self {DMS} up --bind ADDRESS`"
 
 
@@ -24,7 +22,6 @@ class SitePair:
     name: str
     own_mode: ConnectionMode
     has_endpoint: bool
-    is_old_release: bool = False
     lends_to_us: bool = False
     borrows_from_us: bool = False
 
@@ -57,12 +54,12 @@ def explain_outgoing_failure(pair: SitePair, cause: Refusal) -> ConnectionProble
     if not isinstance(cause, Unreachable) or cause.step == "clock":
         return ConnectionProblem(cause.detail, effect, cause.hint or f"ask the owner of {pair.name}")
     hint = f"make sure that {pair.name} is running. If it is, {_suggest_connection(pair)}"
-    if pair.is_old_release or not pair.has_endpoint:
+    if not pair.has_endpoint:
         hint += f". Within one network, {pair.name} can instead start with {_LISTEN_ELSEWHERE}"
     return ConnectionProblem(f"this site cannot reach {pair.name} ({cause.detail})", effect, hint)
 
 
-def explain_incoming_failure(pair: SitePair, *, is_certain: bool = True) -> ConnectionProblem:
+def explain_incoming_failure(pair: SitePair) -> ConnectionProblem:
     """Return the problem of a site that answers this one, but cannot call it."""
     effects = []
     if pair.lends_to_us:
@@ -73,7 +70,7 @@ def explain_incoming_failure(pair: SitePair, *, is_certain: bool = True) -> Conn
     if not (pair.has_own_endpoint and pair.has_endpoint):
         hint += f". Within one network, you can instead {LISTEN_HINT}"
     return ConnectionProblem(
-        f"{pair.name} {'cannot' if is_certain else 'probably cannot'} connect to this site",
+        f"{pair.name} cannot connect to this site",
         ", and ".join(effects) or f"no request of {pair.name} arrives here",
         hint,
     )
@@ -81,8 +78,6 @@ def explain_incoming_failure(pair: SitePair, *, is_certain: bool = True) -> Conn
 
 def _suggest_connection(pair: SitePair) -> str:
     command = f"run `{CONNECT_COMMAND}`"
-    if pair.is_old_release:
-        return f"upgrade {pair.name}, and {command} on both sites"
     if not pair.has_endpoint:
         return f"{command} on {pair.name if pair.own_mode is ConnectionMode.ANYWHERE else 'both sites'}"
     if not pair.has_own_endpoint:

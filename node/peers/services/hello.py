@@ -90,7 +90,6 @@ GREET_OTHERS = "workers.tasks.peers.greet_others"
 # A site that we greeted within the last two rounds needs no hello in return for its own.
 BACK_AFTER = timedelta(seconds=NUMBERS.peer_hello_s * 2)
 VERSION_MAX = 32
-ENDPOINT_SINCE = "0.6.0"
 MS = 1_000_000
 # Pages of revocations in one hello; a peer that still has more is asked again at the next one.
 PAGES_MAX = 50
@@ -112,7 +111,7 @@ class Greeting:
 def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
     """Say hello to a known site. Raise RefusedThere or Unreachable, which the site's row records, too.
 
-    A hello that does not arrive is repeated soon: until one does, the site counts as unreachable and as an old release.
+    A hello that does not arrive is repeated soon: until one does, the site counts as unreachable.
     """
     key = f"hello-failures:{peer.did}"
     try:
@@ -179,9 +178,8 @@ def _send_hello(to: Destination, peer: Peer, ahead_ns: int) -> PeerResponse:
         "Since": peer.revocations_seen,
         "Version": get_release_version(),
         **_build_record_field("Record"),
+        **_build_endpoint_field("Endpoint"),
     }
-    if peer.endpoint_key or peer.has_min_release(ENDPOINT_SINCE):
-        payload |= _build_endpoint_field("Endpoint")
     return invoke_peer(to, HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, ahead_ns=ahead_ns)
 
 
@@ -194,8 +192,7 @@ def _build_record_field(name: str) -> dict[str, RecordDocument]:
 def _build_endpoint_field(name: str) -> dict[str, str]:
     """Return the address of this site's endpoint under `name`: empty if it is off, and nothing while it is down.
 
-    The address stands beside the record, and not in it, because sites of release 0.5 refuse a record with unknown
-    fields. The signature of the hello covers it.
+    The address stands beside the record, so the signature of the hello covers it.
     """
     status = read_endpoint_status()
     if status.state is EndpointState.OFF:

@@ -9,21 +9,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Final
-
-from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.chains import implies
-from node.models import Peer, PeerEvent
+from node.models import Peer
 from node.peers.rules.delivery import RefusedThere
-from node.peers.rules.endpoint import is_loopback_address
 from node.peers.rules.invitations import POOL
 from node.peers.rules.reachability import (
-    CALLBACK_SINCE,
     ConnectionProblem,
     SitePair,
     explain_incoming_failure,
@@ -32,7 +27,6 @@ from node.peers.rules.reachability import (
 from node.peers.selectors.agreements import load_peer_agreements
 from node.peers.services import hello
 from node.peers.services.endpoint import load_endpoint_settings
-from node.peers.services.peers import list_own_addresses
 from node.peers.services.sending import PeerRequest, ask_many, build_peer_destination, invoke_peer
 
 logger = logging.getLogger(__name__)
@@ -94,9 +88,7 @@ def check_connections(peers: Sequence[Peer]) -> list[ConnectionCheck]:
                 hello.greet_peer(peer)
             except Refusal as refusal:
                 failures[peer] = refusal
-    callbacks = _request_callbacks(
-        peer for peer in peers if peer not in failures and peer.has_min_release(CALLBACK_SINCE)
-    )
+    callbacks = _request_callbacks(peer for peer in peers if peer not in failures)
     return [
         ConnectionCheck(peer, outgoing=False, problem=explain_outgoing_failure(pair, failures[peer]))
         if peer in failures
@@ -118,17 +110,8 @@ def _request_callbacks(peers: Iterable[Peer]) -> dict[Peer, bool]:
 
 
 def _judge_incoming(peer: Peer, pair: SitePair, was_called_back: bool | None) -> ConnectionCheck:
-    if was_called_back is not None:
-        problem = None if was_called_back else explain_incoming_failure(pair)
-        return ConnectionCheck(peer, outgoing=True, incoming=was_called_back, problem=problem)
-    # Without a callback, as from a site of release 0.5, its periodic hellos and this site's addresses are the evidence.
-    recently = timezone.now() - timedelta(seconds=2 * NUMBERS.peer_hello_s)
-    if peer.events.filter(kind=PeerEvent.Kind.GREETED, at__gt=recently).exists():
-        return ConnectionCheck(peer, outgoing=True, incoming=True)
-    is_hidden = peer.way == "https" and all(map(is_loopback_address, list_own_addresses()))
-    if is_hidden and not is_loopback_address(peer.used_address):
-        return ConnectionCheck(peer, outgoing=True, problem=explain_incoming_failure(pair, is_certain=False))
-    return ConnectionCheck(peer, outgoing=True)
+    problem = explain_incoming_failure(pair) if was_called_back is False else None
+    return ConnectionCheck(peer, outgoing=True, incoming=was_called_back, problem=problem)
 
 
 def _build_site_pairs(peers: Iterable[Peer]) -> dict[Peer, SitePair]:
@@ -142,7 +125,6 @@ def _build_site_pairs(peers: Iterable[Peer]) -> dict[Peer, SitePair]:
             str(peer),
             own_mode,
             has_endpoint=bool(peer.endpoint_key),
-            is_old_release=bool(peer.version) and not peer.has_min_release(CALLBACK_SINCE),
             lends_to_us=may_pool(peer, "we"),
             borrows_from_us=may_pool(peer, "they"),
         )

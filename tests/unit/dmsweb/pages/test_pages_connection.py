@@ -31,7 +31,7 @@ def test_invitation_dialog_asks_for_connection_consent_once(admin):
     response = admin.post("/peers/invite/", {"pool": "1", "connect": "anywhere"})
     assert InvitationLink.parse(response.context["made"]["Link"]).endpoint == OWN_ADDRESS
     assert QUESTION not in response.text and "works only on this machine" not in response.text
-    assert "release 0.6 or later" in response.text and "offers no machine yet" in response.text
+    assert "offers no machine yet" in response.text
 
 
 def test_join_dialog_stores_the_answer_only_with_the_confirmation(admin):

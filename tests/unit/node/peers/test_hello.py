@@ -325,15 +325,6 @@ def test_hello_that_times_out_is_retried_a_few_times_in_each_outage(here, there,
     assert retries == [(hello.GREET_BACK, peer.pk, pause_s) for pause_s in (2, 4, 8, 16)] * 2
 
 
-@pytest.mark.parametrize(("version", "is_sent"), [("0.5.0", False), ("0.6.0", True)])
-def test_endpoint_field_is_sent_only_to_releases_that_know_it(here, there, version, is_sent):
-    peer = known(there)
-    there.answer = lambda envelope: said(there) | {"Version": version}
-    hello.greet_peer(peer)
-    hello.greet_peer(peer)
-    assert ("Endpoint" in there.seen[-1].payload()) is is_sent
-
-
 def test_endpoint_of_a_peer_is_kept_until_a_hello_turns_it_off(here, there):
     peer, address = known(there), f"iroh://{'ab' * 32}?at=192.0.2.7:9765"
     stored = []

@@ -13,14 +13,12 @@ from dmsweb.launch.doctor.connections import check_connections
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
-from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import ConnectionMode, EndpointAddress
 from node.peers.rules.invitations import BASE_CAPABILITIES, POOL
 from node.peers.rules.reachability import SitePair, explain_incoming_failure, explain_join_failure
 from node.peers.services import reachability
 from node.peers.services.invitations import ACCEPT
-from node.peers.services.peers import record_peer_event
 from node.site.rules import list_invitation_warnings, list_site_invitation_warnings
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.invitations import (
@@ -96,14 +94,6 @@ def test_callback_is_requested_after_a_hello_with_the_current_addresses(here, th
     join_pool(here, there)
     hello, callback = there.seen[-2:]
     assert ("Record" in hello.payload(), callback.behavior) == (True, reachability.CALLBACK)
-
-
-def test_site_of_the_last_release_gets_no_callback_request_and_is_judged_by_its_hellos(here, there):
-    (warning,) = join_pool(here, there, version="0.5.0")["Warnings"]
-    assert "there probably cannot connect" in warning and "upgrade there" in warning
-    assert reachability.CALLBACK not in {envelope.behavior for envelope in there.seen}
-    record_peer_event(Peer.objects.get(), "greeted")
-    assert invoke(here.root, CHECK)["Sites"][0]["Incoming"] is True
 
 
 @pytest.mark.parametrize("callback", [Refusal("rate_limit_exceeded", "too many", status=429), "yes"])
