@@ -13,6 +13,7 @@ from typing import Final
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.variables import drop_variables
 from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
 from deployments.spec.formats.compose_names import DOTENV
@@ -76,7 +77,7 @@ def add_secrets(session: SiteSession, task: SingleTask, values: Mapping[str, str
         f"{name}=${{secret:{_store_value(session, name, value)}}}" for name, value in values.items()
     ]
     # `--env-file .env` has the same variable as plain text.
-    others = [variable for variable in task.environment if variable.partition("=")[0] not in values]
+    others = drop_variables(task.environment, values)
     return replace(task, environment=[*others, *references])
 
 

@@ -16,6 +16,7 @@ from string import Template
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.variables import parse_variables
 from dmsweb.home import write_private
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.testbed import database
@@ -76,7 +77,7 @@ def start(plan: BedLayout, host: MachineLayout) -> None:
         for name in ("etcd.env", "patroni.yml")
     )
     (folder / "patroni.yml").write_text(patroni)
-    variables = dict(line.split("=", 1) for line in etcd.splitlines() if not line.startswith("#"))
+    variables = parse_variables(line for line in etcd.splitlines() if not line.startswith("#"))
     # All machines share one file system, so only the folders differ from those of a real host.
     _launch(host, ["etcd"], variables | {"ETCD_DATA_DIR": str(folder / "etcd")})
     own = {"PATRONI_POSTGRESQL_DATA_DIR": str(folder / "data"), "HOME": str(folder)}

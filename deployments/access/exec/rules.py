@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
+from capabilities.rules.variables import parse_variables
+
 SHELL_WORD = "(shell)"
 TIMELINE_CHARS = 160
 AUDIT_CHARS = 4_000
@@ -47,7 +49,7 @@ class SshCommand:
         variables: dict[str, str] = {}
         if argv and argv[0] == "env":
             assignments = list(takewhile(lambda word: "=" in word, argv[1:]))
-            variables = dict(word.split("=", 1) for word in assignments)
+            variables = parse_variables(assignments)
             argv = argv[1 + len(assignments) :]
         # The audit log leaves the variables out, so none may be one that changes what runs.
         harmless = all(is_locale_variable(name) or name.startswith(SSH_MARKER_PREFIX) for name in variables)

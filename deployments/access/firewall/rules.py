@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from capabilities.rules.hosts import is_public
+from capabilities.rules.variables import parse_variables
 from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 from node.machine.rules.ports import PortRange
 
@@ -30,7 +31,7 @@ def parse_machine_address(text: str) -> IPv4Address | None:
 def parse_advertised_ports(environment: Iterable[str]) -> Iterator[tuple[str, int]]:
     """Yield host and port for each pair of `DMS_WEB_HOST` and `DMS_WEB_PORT_80` among variables `NAME=VALUE`."""
     variables = [item for item in environment if item.startswith("DMS_")]
-    values = dict(item.partition("=")[::2] for item in variables)
+    values = parse_variables(variables)
     for match in filter(None, map(_PORT.fullmatch, variables)):
         if host := values.get(f"{match['name']}_HOST"):
             yield host.lower(), int(match["port"])
@@ -57,7 +58,7 @@ def reroute_blocked_ports(
 
     `$DMS_WEB_HOST:$DMS_WEB_PORT_80` then leads through the private network, which needs no opening.
     """
-    values = dict(item.partition("=")[::2] for item in environment)
+    values = parse_variables(environment)
     matches = [
         match for match in map(_PORT.fullmatch, environment) if match and f"{match['name']}_NAME" in values
     ]

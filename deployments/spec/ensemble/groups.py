@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from capabilities.rules.variables import drop_variables
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 
 RANK, SIZE, FIRST, HOSTS = "DMS_RANK", "DMS_GROUP_SIZE", "DMS_GROUP_FIRST", "DMS_GROUP_HOSTS"
@@ -43,6 +44,6 @@ def assign_group_ranks(replicas: Sequence[AllocationSpec]) -> list[AllocationSpe
 
 
 def _set_group_variables(replica: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
-    own = [item for item in replica.workload.environment if item.partition("=")[0] not in VARIABLES]
+    own = drop_variables(replica.workload.environment, VARIABLES)
     environment = (*own, *(f"{name}={value}" for name, value in values.items()))
     return replace(replica, workload=replace(replica.workload, environment=environment))

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from capabilities.rules.variables import parse_variables
 from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.graph import map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
@@ -139,7 +140,7 @@ def _restrict_supervisor(spec: SupervisorSpec, kept: Collection[str]) -> Supervi
 def add_default_environment(spec: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
     """Return the allocation with further environment variables. Those that the ensemble sets keep their values."""
     environment = spec.workload.environment
-    defined_names = {item.partition("=")[0] for item in environment}
+    defined_names = parse_variables(environment).keys()
     added = [f"{name}={value}" for name, value in sorted(values.items()) if name not in defined_names]
     if not added:
         return spec

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.variables import drop_variables, parse_variables
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.text.placeholders import SECRET, unescape_placeholders
 from deployments.spec.ensemble.workload.files import FileSpec
@@ -55,23 +56,22 @@ def list_text_secrets(workload: Workload) -> set[str]:
 
 def override_variables(workload: Workload, overrides: Sequence[str]) -> Workload:
     """Return the workload with further variables, which may name secrets. They take the place of its own."""
-    names = {entry.partition("=")[0] for entry in overrides}
-
-    def drop_overridden(entries: Sequence[str]) -> Iterator[str]:
-        return (entry for entry in entries if entry.partition("=")[0] not in names)
-
+    names = parse_variables(overrides).keys()
     plain = (unescape_placeholders(entry) for entry in overrides if not SECRET.search(entry))
     return replace(
         workload,
-        environment=(*drop_overridden(workload.environment), *plain),
-        secret_environment=(*drop_overridden(workload.secret_environment), *filter(SECRET.search, overrides)),
+        environment=(*drop_variables(workload.environment, names), *plain),
+        secret_environment=(
+            *drop_variables(workload.secret_environment, names),
+            *filter(SECRET.search, overrides),
+        ),
     )
 
 
 def inject_secrets(workload: Workload, values: Mapping[str, bytes]) -> Workload:
     """Return the workload with the values in the places of the names. Raise Refusal for a value that is no text."""
     variables = dict(_resolve_variable(item, values) for item in workload.secret_environment)
-    kept = (item for item in workload.environment if item.partition("=")[0] not in variables)
+    kept = drop_variables(workload.environment, variables)
     # The name of a build's secret stays, because the name of the image depends on it.
     build_secrets = (
         replace(build_secret, base64=_encode_base64(values[build_secret.secret]))

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.variables import parse_variables
 from dmsweb.home import SYSTEMD
 from dmsweb.launch import control
 from dmsweb.launch.hosts import membership
@@ -120,7 +121,7 @@ def read_arguments() -> list[str]:
 def read_environment() -> dict[str, str]:
     """Return the site's variables in a unit that somebody wrote by hand; it may name a database."""
     pairs = shlex.split(_read_property("Environment")) if places.UNIT.exists() else []
-    variables = {name: value for name, _, value in (pair.partition("=") for pair in pairs)}
+    variables = parse_variables(pairs)
     return {
         name: value for name, value in variables.items() if name != "PATH" and not name.startswith("PYTHON")
     }

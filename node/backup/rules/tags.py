@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Self
 
+from capabilities.rules.variables import parse_variables
+
 
 @dataclass(frozen=True, slots=True)
 class SnapshotTags:
@@ -26,5 +28,5 @@ class SnapshotTags:
     @classmethod
     def from_restic_tags(cls, tags: Iterable[str]) -> Self:
         """Return what the tags of a snapshot say. Those that other programs have set are ignored."""
-        values = {name: value for name, _, value in (tag.partition("=") for tag in tags)}
+        values = parse_variables(tags)
         return cls(**{field.name: values.get(field.name, "") for field in fields(cls)})

@@ -14,6 +14,7 @@ import psutil
 from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import DEVICES
@@ -449,9 +450,7 @@ class ContainerLaunch:
 
     def _read_library_path(self) -> str:
         """Return the folders in which the programs of the image look for libraries."""
-        variables = dict(
-            str(entry).partition("=")[::2] for entry in self._fetch_image_config().get("Env") or ()
-        )
+        variables = parse_variables(self._fetch_image_config().get("Env") or ())
         return variables.get(nvidia.LIBRARY_PATH_VARIABLE, "")
 
     def _apply_cpu_limit(self, container: str) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.variables import drop_variables, parse_variables
 from node.machine.rules.gpus import NVIDIA_HOOK, GpuDocument, normalize_pci_address
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.documents import HostConfig
@@ -198,7 +199,7 @@ def build_gpu_environment(
     part of their GPUs may choose other ones. `library_path`: where the image looks for libraries, if it gets those of
     the driver. `sees_all`: the cards cannot be separated, so only these variables keep CUDA to the right ones.
     """
-    workload_variables = dict(entry.partition("=")[::2] for entry in entries)
+    workload_variables = parse_variables(entries)
     gpu_variables = {NVIDIA_DEVICES_VARIABLE: ",".join(list_device_ids(gpus)) or NONE}
     if gpus and sees_all:
         gpu_variables[CUDA_DEVICES_VARIABLE] = gpu_variables[NVIDIA_DEVICES_VARIABLE]
@@ -209,7 +210,7 @@ def build_gpu_environment(
     if library_path is not None:
         places = (LIBRARIES, workload_variables.get(LIBRARY_PATH_VARIABLE, library_path))
         gpu_variables[LIBRARY_PATH_VARIABLE] = ":".join(place for place in places if place)
-    kept = [entry for entry in entries if entry.partition("=")[0] not in gpu_variables]
+    kept = drop_variables(entries, gpu_variables)
     return kept + [f"{name}={value}" for name, value in gpu_variables.items()]
 
 

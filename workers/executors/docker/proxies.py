@@ -11,6 +11,7 @@ from typing import Final
 
 from docker.utils.config import find_config_file
 
+from capabilities.rules.variables import parse_variables
 from node.machine.rules.executors import get_abilities
 from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest, ProxyGrant
@@ -30,7 +31,7 @@ def get_container_proxies(engine: Engine, request: ExecutionRequest) -> dict[str
     if proxies.keys() - {NO_PROXY} and proxies.get(NO_PROXY) != "*":
         hosts = (proxies.get(NO_PROXY, ""), *LOCAL_HOSTS, *grant.direct_hosts)
         proxies[NO_PROXY] = ",".join(filter(None, hosts))
-    return _spell_variables(proxies, (entry.partition("=")[0] for entry in request.workload.environment))
+    return _spell_variables(proxies, parse_variables(request.workload.environment))
 
 
 def get_build_proxies(engine: Engine, request: ExecutionRequest) -> dict[str, str]:

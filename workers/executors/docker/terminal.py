@@ -16,6 +16,7 @@ from typing import cast
 
 from docker.errors import APIError, NotFound
 
+from capabilities.rules.variables import parse_variables
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from workers.executors import rules as shell
 from workers.executors import sessions
@@ -75,7 +76,7 @@ class DockerTerminal:
         self._user = command.user or str(config.get("User") or "")
         self._mark = (SSH_PREFIX if command.ssh else "") + secrets.token_hex(12)
         self.handle = f"{self._mark}:{self._user}"
-        present = [str(item).partition("=")[0] for item in config.get("Env") or ()]
+        present = list(parse_variables(config.get("Env") or ()))
         self._environment = shell.build_terminal_variables(command, present, self._mark)
         self._window = (command.rows, command.columns)
         self._start_error = ""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import Numbers
+from capabilities.rules.variables import parse_variables
 from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.paths import normalize_from_root
@@ -121,7 +122,7 @@ def build_workload_command(workload: Workload) -> list[str]:
 
 def build_workload_environment(workload: Workload) -> dict[str, str]:
     """Return the environment of the workload: that of the ensemble, and defaults for PATH, HOME and USER."""
-    pairs = dict(entry.partition("=")[::2] for entry in workload.environment)
+    pairs = parse_variables(workload.environment)
     for name in pairs:
         if not _VARIABLE.fullmatch(name):
             detail = f"environment: {name!r} is not the name of a variable; write NAME=value"

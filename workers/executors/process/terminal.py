@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.variables import parse_variables
 from deployments.access.worker_interfaces import ExecCommand
 from workers.executors import rules as shell
 from workers.executors import sessions
@@ -41,7 +42,7 @@ def parse_sandbox_environment(argv: Sequence[str]) -> tuple[dict[str, str], str]
         stop = words.index("/bin/sh", start)
     except ValueError:
         return {}, "/"
-    pairs = dict(word.partition("=")[::2] for word in words[start:stop])
+    pairs = parse_variables(words[start:stop])
     return pairs, words[stop + 4] if len(words) > stop + 4 else "/"
 
 

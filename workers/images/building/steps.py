@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.secrets import decode_build_secrets
 from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
@@ -116,7 +117,7 @@ class DockerfileInterpreter:
         state = StageState(
             stage=stage,
             image=image,
-            environment=dict(str(entry).partition("=")[::2] for entry in config.get("Env") or ()),
+            environment=parse_variables(config.get("Env") or ()),
             user=str(config.get("User") or ""),
             folder=str(config.get("WorkingDir") or "/"),
             arguments=dict(earlier.arguments) if earlier else {},

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Final
 
+from capabilities.rules.variables import parse_variables
+
 CACHE_PATH: Final = PurePosixPath("/.dms/cache")
 # An image that has one of these in its user's home brings its own models.
 MODEL_FOLDERS: Final = (".cache/huggingface/hub", ".cache/torch/hub")
@@ -66,7 +68,7 @@ def list_cache_variables(
     `environment` has the variables of the image and the job. A shell's `command` may set more. `own_places` are the
     paths at which the job has volumes or files, and `home` is the home folder of its user.
     """
-    variables = {entry.partition("=")[0] for entry in environment}
+    variables = parse_variables(environment)
 
     def is_set(name: str) -> bool:
         return name in variables or any(f"{name}=" in word for word in command)

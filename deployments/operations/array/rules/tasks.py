@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Self
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.variables import drop_variables
 from deployments.operations.array.rules.grid import ParameterGrid, build_invalid_array_refusal
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
 from deployments.spec.ensemble.parts import add_default_environment
@@ -155,7 +156,7 @@ def build_task_ensemble(
     variables = {INDEX: str(index), COUNT: str(count), **(values or ({LINE: line} if line else {}))}
 
     def drop_overridden(entries: Sequence[str]) -> tuple[str, ...]:
-        return tuple(entry for entry in entries if entry.partition("=")[0] not in (values or ()))
+        return tuple(drop_variables(entries, values or ()))
 
     def add_task_variables(spec: AllocationSpec) -> AllocationSpec:
         plain, secret = (

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from capabilities.audit.rules import CREDENTIALS
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.secrets import LOGIN, REFERENCE_FIELD, VARIABLES
 from deployments.spec.ensemble.text.placeholders import SECRET
 from deployments.spec.ensemble.workload.files import FILES, MODIFIED
@@ -113,7 +114,7 @@ def _iter_leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
 def _index_by_key(name: str, items: list[Any] | tuple[Any, ...]) -> dict[str, Any]:
     """Return a list whose items have names as a map, so that one changed item is one difference."""
     if name in ("environment", VARIABLES):
-        return {key: text for key, _, text in (str(item).partition("=") for item in items)}
+        return parse_variables(map(str, items))
     if (key := _KEYED.get(name)) and all(isinstance(item, Mapping) and key in item for item in items):
         return {item[key]: {name: value for name, value in item.items() if name != key} for item in items}
     return {}

@@ -7,6 +7,7 @@ from collections import abc
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.limits import PROJECT_TEXTS
 from deployments.spec.ensemble.problems import SourcePosition
 from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
@@ -118,7 +119,7 @@ class TemplateDialect:
         scripts = [*service.texts, *(service.health or {}).get("exec", ())]
         scripts += (file.get("content", "") for file in execution.get(FILES, ()))
         magic = (name for name in self.survey.used[service.name] if name.startswith(MAGIC_PREFIX))
-        environment = dict(entry.split("=", 1) for entry in execution.get("environment", ()))
+        environment = parse_variables(execution.get("environment", ()))
         for name in (*magic, *_IN_SCRIPT.findall(" ".join(scripts))):
             if self.variables.get(name) and (not environment.get(name) or name in self.survey.addresses):
                 environment[name] = self.variables[name]

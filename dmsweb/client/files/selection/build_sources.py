@@ -8,6 +8,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 from deployments.spec.formats.selection.model import Omission
 from workers.executors.docker.rules.dockerfile import (
@@ -43,7 +44,7 @@ def _iter_sources(text: str) -> Iterator[str]:
         elif step.word == "RUN":
             for flag in split_instruction_flags(step)[0]:
                 name, _, value = flag.partition("=")
-                mount = dict(option.partition("=")[::2] for option in value.strip("\"'").split(","))
+                mount = parse_variables(value.strip("\"'").split(","))
                 if name == "mount" and mount.get("type", "bind") == "bind" and "from" not in mount:
                     yield mount.get("source") or mount.get("src") or "."
 

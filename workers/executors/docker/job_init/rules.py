@@ -6,6 +6,7 @@ import signal
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from capabilities.rules.variables import drop_variables, parse_variables
 from deployments.spec.ensemble.model import AllocationType
 from node.machine.rules.executors import get_abilities
 from workers.executors.base import LABEL
@@ -76,9 +77,9 @@ def parse_stop_signal(text: str) -> int:
 
 def _defer_loader_variables(environment: list[str], image_environment: list[str]) -> list[str]:
     """Return the variables, in which those for the image's loader reach the command but not the first process."""
-    values = dict(entry.partition("=")[::2] for entry in (*image_environment, *environment))
+    values = parse_variables([*image_environment, *environment])
     for name in DEFERRED_VARIABLES:
         if values.get(name):
-            environment = [entry for entry in environment if entry.partition("=")[0] != name]
+            environment = drop_variables(environment, {name})
             environment += [f"{name}=", f"{DEFERRED_PREFIX}{name}={values[name]}"]
     return environment

@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.variables import drop_variables, parse_variables
 from node.machine.rules.gpus import AMD, INTEL, NVIDIA, normalize_gpu_vendor
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, Execution, ExecutorError
@@ -48,15 +49,13 @@ def add_installer(request: ExecutionRequest, image: Config, runtime: Path) -> Ex
     command = resolve_command_line(workload, image)
     if not command:
         raise ExecutorError(Cause.START_FAILED, "it has no command; write execution.cmd")
-    variables = dict(
-        entry.partition("=")[::2] for entry in (*(image.get("Env") or ()), *workload.environment)
-    )
+    variables = parse_variables([*(image.get("Env") or ()), *workload.environment])
     added = {
         "PATH": f"{protocol.JOB_ENVIRONMENT}/bin:{variables.get('PATH', DEFAULT_PATH)}",
         "VIRTUAL_ENV": str(protocol.JOB_ENVIRONMENT),
         protocol.ORDER_VARIABLE: json.dumps(asdict(_build_order(request, image))),
     }
-    kept = [entry for entry in workload.environment if entry.partition("=")[0] not in added]
+    kept = drop_variables(workload.environment, added)
     environment = (*kept, *(f"{name}={value}" for name, value in added.items()))
     return replace(
         request,

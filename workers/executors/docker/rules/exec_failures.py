@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from capabilities.rules.variables import parse_variables
 from workers.executors.docker.job_init.program import DEFAULT_PATH, ELF_MAGIC
 from workers.executors.docker.rules.documents import Container
 
@@ -81,7 +82,7 @@ def is_env_failure_from_crlf(last_error: str, program: str, document: Container,
 def _find_program(program: str, document: Container, read_head: ReadHead) -> FileHead | None:
     if "/" in program:
         return read_head(program)
-    environment = dict(entry.partition("=")[::2] for entry in document["Config"].get("Env") or ())
+    environment = parse_variables(document["Config"].get("Env") or ())
     folders = environment.get("PATH", DEFAULT_PATH.decode()).split(":")[:PATH_FOLDERS_MAX]
     return next(filter(None, (read_head(posixpath.join(folder, program)) for folder in folders)), None)
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from docker.errors import APIError
 
+from capabilities.rules.variables import parse_variables
 from deployments.spec.formats.archives import END
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import resolve_command_line, resolve_user_ids
@@ -47,7 +48,7 @@ def add_cache(engine: Engine, document: NewContainer, request: ExecutionRequest,
     image = inspect_image_for_platform(engine, document["Image"], platform)
     config = image.get("Config") or {}
     environment = [*(config.get("Env") or ()), *document["Env"]]
-    home = dict(entry.partition("=")[::2] for entry in environment).get("HOME", "")
+    home = parse_variables(environment).get("HOME", "")
     name = request.workload.user or config.get("User") or "0"
     key = (image["Id"], platform, name, home)
     if (user := _known_users.get(key)) is None:

@@ -18,6 +18,7 @@ from docker.errors import APIError, ImageNotFound, NotFound
 from docker.utils import decode_json_header
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import nvidia
@@ -120,7 +121,7 @@ class PreflightContainer:
         # The runtime of a device may bring programs, such as nvidia-smi.
         if not line or request.gpus or request.workload.devices or self._engine.runtimes[:1] == ("nvidia",):
             return
-        variables = dict(str(entry).partition("=")[::2] for entry in config.get("Env") or ())
+        variables = parse_variables(config.get("Env") or ())
         places = list_program_paths(line[0], variables.get("PATH") or PATH, config.get("WorkingDir") or "/")
         existing_path = ""
         for place in places:

@@ -11,6 +11,8 @@ from typing import Final
 
 import psutil
 
+from capabilities.rules.variables import parse_variables
+
 # PyTorch, OpenBLAS, MKL and `nproc` read the first, and `os.cpu_count` reads the second from Python 3.13 on.
 OPENMP, PYTHON = "OMP_NUM_THREADS", "PYTHON_CPU_COUNT"
 # It gives each of its processes one thread, but only if the variable is not set.
@@ -23,7 +25,7 @@ def list_thread_variables(
     """Return the `NAME=value` entries to add to a job. `environment` has those of its image and its own."""
     cores, threads = math.ceil(limit_centicores / 100), psutil.cpu_count() or 0
     machine_defaults = {OPENMP: psutil.cpu_count(logical=False) or threads, PYTHON: threads}
-    chosen = {entry.partition("=")[0] for entry in environment}
+    chosen = set(parse_variables(environment))
     if any(name in word for word in command for name in TORCHRUN_NAMES):
         chosen.add(OPENMP)
     return [
