@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from http import HTTPStatus
 
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.legacy_text import is_unavailable_log_notice
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, Frame
@@ -53,7 +54,7 @@ class AttemptLog:
         self._is_pinned = is_pinned
         self._position = LogPosition(query)
         self._notices: set[bytes] = set()
-        self._pause_s = RETRY_S
+        self._retries = 0
         self._follows = False
         self._is_final_reading = False
         self._reached_end = False
@@ -117,7 +118,7 @@ class AttemptLog:
                 return
             if kind == NOTICE and is_unavailable_log_notice(text):
                 raise Refusal(LOG_BROKEN, format_notice(text), status=HTTPStatus.BAD_GATEWAY)
-            self.failure, self._pause_s = None, RETRY_S
+            self.failure, self._retries = None, 0
             yield kind, text
 
     def end_reading(self, refusal: Refusal | None) -> None:
@@ -128,15 +129,15 @@ class AttemptLog:
             refusal.status == HTTPStatus.NOT_FOUND and self._is_final_reading
         )
         if refusal is None or self._reached_end:
-            self.failure, self._pause_s = None, RETRY_S
+            self.failure, self._retries = None, 0
         elif _is_request_refused(refusal):
             raise refusal
         elif not _is_connection_error(refusal):
             self.failure = refusal
             self.failures_after_end += self._is_final_reading
-        self.retry_at = time.monotonic() + self._pause_s
+        self.retry_at = time.monotonic() + compute_backoff_s(self._retries, RETRY_S, RETRY_MAX_S)
         if self.failure is not None:
-            self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+            self._retries += 1
 
 
 def format_notice(notice: bytes) -> str:

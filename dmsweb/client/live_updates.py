@@ -8,6 +8,7 @@ import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from deployments.rules.events import RECHECK_S
 from dmsweb.client.session import SiteSession
@@ -34,7 +35,7 @@ class LiveSubscription:
         self._pong: threading.Event | None = None
         self._cleanup = ExitStack()
         self._connect_at = 0.0
-        self._reconnect_s = RECONNECT_S
+        self._retries = 0
         self._recheck_at = 0.0
 
     def wait_for_change(self, timeout_s: float) -> bool:
@@ -89,11 +90,11 @@ class LiveSubscription:
             )
             socket.send(json.dumps({"subscribe": [self._group]}))
             if json.loads(socket.recv(HANDSHAKE_TIMEOUT_S)).get("subscribed"):
-                self._socket, self._reconnect_s = socket, RECONNECT_S
-        self._connect_at = time.monotonic() + self._reconnect_s
+                self._socket, self._retries = socket, 0
+        self._connect_at = time.monotonic() + compute_backoff_s(self._retries, RECONNECT_S, RECONNECT_MAX_S)
         if self._socket is None:
             self.close()
-            self._reconnect_s = min(2 * self._reconnect_s, RECONNECT_MAX_S)
+            self._retries += 1
 
     def _receive_updates(self, socket: ClientConnection, timeout_s: float) -> bool:
         """Take all updates that have arrived, or wait for one. A lost connection counts as one."""

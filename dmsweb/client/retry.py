@@ -8,6 +8,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
 
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.idempotency import IN_PROGRESS
 
@@ -17,7 +18,7 @@ TRANSIENT_CODES = frozenset(
 )
 RETRY_TIMEOUT_S = 60.0
 # A lost response says little about the site, so the first repeats follow quickly.
-QUICK_PAUSES_S = (0.0, 0.05, 0.1, 0.2, 0.4)
+QUICK_PAUSES_S = (0.0, *(compute_backoff_s(retries, first_s=0.05) for retries in range(4)))
 GATEWAY_STATUSES = (502, 503, 504)
 Result = TypeVar("Result")
 
@@ -67,14 +68,15 @@ def retry_while_unreachable(
     The patience begins at the first break, and anew at each one before which `progress` has changed.
     `also` has further codes after which to try again.
     """
-    until, pause_s, reached = 0.0, 0.0, -1
+    until, retries, reached = 0.0, 0, -1
     while True:
         try:
             return work()
         except Refusal as refusal:
             if progress() != reached:
-                until, pause_s, reached = time.monotonic() + RETRY_TIMEOUT_S, 0.5, progress()
+                until, retries, reached = time.monotonic() + RETRY_TIMEOUT_S, 0, progress()
+            pause_s = compute_backoff_s(retries, first_s=0.5)
             if not (is_transient(refusal) or refusal.code in also) or time.monotonic() + pause_s > until:
                 raise
         time.sleep(pause_s)
-        pause_s *= 2
+        retries += 1

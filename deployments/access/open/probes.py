@@ -16,6 +16,7 @@ from django.core.cache import cache
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.times import DAY_S
 from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
 from deployments.models import Allocation
@@ -100,13 +101,13 @@ class HttpPortProber:
 
 
 async def _probe_port(key: str, row: Allocation, port: int) -> None:
-    pause_s = 0.5
+    retries = 0
     try:
         async with asyncio.timeout(NUMBERS.probe_s):
             while (speaks := await _speaks_http(row.pk, port)) is None:
                 await asyncio.to_thread(cache.touch, key, ASKING_S)
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, 10.0)
+                await asyncio.sleep(compute_backoff_s(retries, first_s=0.5, max_s=10.0))
+                retries += 1
     except TimeoutError:
         await asyncio.to_thread(cache.delete, key)
         return

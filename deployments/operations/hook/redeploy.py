@@ -15,6 +15,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText, Statement
 from capabilities.services import record_audit_entry
@@ -65,7 +66,7 @@ def process_hook_calls(hook_id: int) -> None:
     if newest.tries >= NUMBERS.hook_tries:
         _fail(hook, calls, newest, HookTriesUsedUp())
         return
-    pause = timedelta(seconds=NUMBERS.hook_retry_s * 4**newest.tries)
+    pause = timedelta(seconds=compute_backoff_s(newest.tries, NUMBERS.hook_retry_s, factor=4))
     calls.update(state=State.APPLYING, tries=F("tries") + 1, due_at=now + pause)
     broadcast_deployment_change(hook.deployment)
     try:

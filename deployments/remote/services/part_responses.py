@@ -14,6 +14,7 @@ from typing import Final
 from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
 from deployments.models import Allocation, Deployment, Part
@@ -241,7 +242,7 @@ def record_part_unreachable(
     with _lock_part(claimed) as part:
         if message.commits and not transient and part.tries + 1 >= NUMBERS.part_commit_tries_max:
             _record_broken_bid(part, message, {"detail": f"not reached: {reason}"[:1000]}, now)
-        pause_s = min(NUMBERS.part_backoff_s * 2 ** min(part.tries, 20), NUMBERS.part_backoff_max_s)
+        pause_s = compute_backoff_s(part.tries, NUMBERS.part_backoff_s, NUMBERS.part_backoff_max_s)
         if part.state == PartState.REVERTING and part.tries < 8:
             pause_s = min(pause_s, 2.0)
         _schedule_retry(part, reason, now, pause_s if part.generation == claimed.generation else 0)

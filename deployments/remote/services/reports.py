@@ -13,6 +13,7 @@ from django.db.models import F
 from django.db.models.functions import Greatest
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from deployments.access.subnet.provider import collect_router_reports
 from deployments.billing.cost.services.meter import list_span_ends_to_report, list_spans_to_report
 from deployments.lifecycle.nodes.selectors import find_offline_time
@@ -183,7 +184,7 @@ def record_report_acknowledged(
 
 def record_report_undelivered(job: Job, reason: str, now: datetime) -> None:
     """Note that the orchestrator has not answered, and send the report again after a growing pause."""
-    pause_s = min(NUMBERS.job_report_s * 2 ** min(job.tries, 20), NUMBERS.job_backoff_max_s)
+    pause_s = compute_backoff_s(job.tries, NUMBERS.job_report_s, NUMBERS.job_backoff_max_s)
     if job.lease_s and now <= job.confirmed_at + timedelta(seconds=job.lease_s):
         # Retry quickly: an orchestrator that restarts must be reached again before the lease ends.
         pause_s = min(NUMBERS.job_lease_retry_s, job.lease_s / 4)

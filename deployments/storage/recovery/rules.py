@@ -15,11 +15,11 @@ from typing import Final
 from uuid import UUID
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from node.pages.rules.formats import format_time_span
 
 # With its ending, a kept name has at most 128 characters like any other.
 STEM_MAX: Final = 100
-DOUBLINGS_MAX: Final = 20
 
 
 class RecoveryStage(StrEnum):
@@ -60,8 +60,8 @@ def is_node_lease_expired(lost_at: datetime | None, now: datetime) -> bool:
 
 def compute_recovery_retry_at(failed_at: datetime, failures: int) -> datetime:
     """Return when a recovery may begin again. A damaged backup fails each time, so the pause grows."""
-    pause_s = NUMBERS.recovery_again_s * (1 << min(failures - 1, DOUBLINGS_MAX))
-    return failed_at + timedelta(seconds=min(pause_s, NUMBERS.recovery_again_max_s))
+    pause_s = compute_backoff_s(failures - 1, NUMBERS.recovery_again_s, NUMBERS.recovery_again_max_s)
+    return failed_at + timedelta(seconds=pause_s)
 
 
 def build_lost_volume_name(name: str, now: datetime, taken: Container[str]) -> str:

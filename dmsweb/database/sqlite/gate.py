@@ -14,12 +14,15 @@ Both locks end with the process that holds them, so a killed writer blocks nobod
 from __future__ import annotations
 
 import fcntl
+import itertools
 import os
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from typing import Final
+
+from capabilities.rules.backoff import compute_backoff_s
 
 # The pause between two tries to get a lock that another process holds. It grows from the first value to the last.
 PAUSE_FIRST_S: Final = 0.0001
@@ -160,15 +163,13 @@ def _open(path: str) -> int:
 
 def _flock(descriptor: int, deadline: float, timeout_message: str) -> None:
     # flock has no timeout, so try again and again. Only one thread of each process does this.
-    pause = PAUSE_FIRST_S
-    while True:
+    for retries in itertools.count():
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             if time.monotonic() >= deadline:
                 raise GateTimeoutError(timeout_message) from None
-            time.sleep(pause)
-            pause = min(PAUSE_LAST_S, pause * 2)
+            time.sleep(compute_backoff_s(retries, PAUSE_FIRST_S, PAUSE_LAST_S))
         else:
             return
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from dmsweb.launch.processes.forking import PR_SET_PDEATHSIG, ForkedProcess, ForkServerClient, die_with_parent
 from dmsweb.launch.processes.table import read_start_ticks
 
@@ -51,7 +52,7 @@ class SupervisedProcess:
     process: subprocess.Popen[bytes] | ForkedProcess | None = None
     started_at: float = 0.0
     next_start_at: float = 0.0
-    backoff_s: float = field(default_factory=lambda: NUMBERS.restart_backoff_s)
+    quick_restarts: int = 0  # since it last ran long enough to count as healthy
     last_exit: int | None = None
 
     @property
@@ -99,14 +100,16 @@ class SupervisedProcess:
         if code is None:
             return False
         if now - self.started_at >= NUMBERS.restart_healthy_s:
-            self.backoff_s = NUMBERS.restart_backoff_s
+            self.quick_restarts = 0
         self.kill()  # the rest of its process group
         self.process = None
         self.last_exit = code
         self.state = "restarting"
         self.restarts += 1
-        self.next_start_at = now + self.backoff_s
-        self.backoff_s = min(self.backoff_s * 2, NUMBERS.restart_backoff_max_s)
+        self.next_start_at = now + compute_backoff_s(
+            self.quick_restarts, NUMBERS.restart_backoff_s, NUMBERS.restart_backoff_max_s
+        )
+        self.quick_restarts += 1
         return True
 
     def is_restart_due(self, now: float) -> bool:

@@ -20,6 +20,7 @@ from typing import Any, Final
 import httpx
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from node.logger.rules.lines import LogOrigin, get_process_name, serialize_log_record
 from node.logger.rules.responses import TOO_LARGE, BatchOutcome, parse_batch_response
 from node.logger.rules.settings import LoggerConfig
@@ -108,14 +109,16 @@ class LogSender:
                 self._thread.start()
 
     def _run(self) -> None:
-        pause = 0.0
-        reported = 0
+        failures = reported = 0
         while True:
             with self._condition:
                 config = self._config
+                pause_s = config.interval_s
+                if failures:
+                    pause_s = compute_backoff_s(failures - 1, 1.0, NUMBERS.logger_backoff_max_s)
                 # New settings end the wait, and with it the pause that the old target caused.
-                if self._condition.wait(pause or config.interval_s):
-                    pause = 0.0
+                if self._condition.wait(pause_s):
+                    failures = 0
                     continue
             if not config.target or not len(self._queue):
                 continue
@@ -123,11 +126,11 @@ class LogSender:
             self._queue.fault = problem
             self._report_refused(config)
             if problem:
-                if not pause:
+                if not failures:
                     logger.warning("log lines cannot be sent to %s: %s", config.target, problem)
-                pause = min(max(1.0, pause * 2), NUMBERS.logger_backoff_max_s)
+                failures += 1
                 continue
-            pause = 0.0
+            failures = 0
             lost = self._queue.dropped - self._queue.refused
             if lost > reported:
                 logger.warning("%d log lines were dropped before they could be sent", lost - reported)

@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 
 SECRET_PREFIX: Final = "whsec_"  # noqa: S105 - the specification's prefix
 SECRET_BYTES: Final = 32
@@ -99,6 +100,5 @@ def build_signed_webhook_headers(
 
 def compute_delivery_backoff_s(tries: int, retry_after_s: float = 0.0) -> float:
     """Return the pause after so many tries. It doubles each time, and a receiver may ask for a longer one."""
-    return min(
-        max(NUMBERS.notice_retry_s * 2.0 ** min(tries - 1, 30), retry_after_s), NUMBERS.notice_retry_max_s
-    )
+    pause_s = compute_backoff_s(tries - 1, NUMBERS.notice_retry_s)
+    return min(max(pause_s, retry_after_s), NUMBERS.notice_retry_max_s)

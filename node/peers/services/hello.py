@@ -20,6 +20,7 @@ from django.utils import timezone
 from capabilities.anchor.contexts import add_anchors
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.gojson import InvalidJsonError, read_storable_int
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
@@ -93,8 +94,8 @@ VERSION_MAX = 32
 MS = 1_000_000
 # Pages of revocations in one hello; a peer that still has more is asked again at the next one.
 PAGES_MAX = 50
-# The pauses before a failed hello is repeated. After the last one, the periodic hello takes over.
-RETRY_PAUSES_S = (2.0, 4.0, 8.0, 16.0)
+# How often a failed hello is repeated. After that, the periodic hello takes over.
+RETRIES_MAX = 4
 _synced_dids: set[str] = set()
 
 
@@ -119,8 +120,9 @@ def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
     except Unreachable as error:
         failures = cache.get(key, 0)
         cache.set(key, failures + 1, 10 * NUMBERS.peer_hello_s)
-        if failures < len(RETRY_PAUSES_S) and not error.lasting:
-            enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE, after_s=RETRY_PAUSES_S[failures])
+        if failures < RETRIES_MAX and not error.lasting:
+            pause_s = compute_backoff_s(failures, first_s=2.0)
+            enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE, after_s=pause_s)
         raise
     cache.delete(key)
     return greeting

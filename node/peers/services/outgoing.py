@@ -12,6 +12,7 @@ from django.db.models import F
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.token_format import TokenListDocument
@@ -102,7 +103,7 @@ def retry_later(rows: list[Outgoing], refusal: Refusal) -> None:
     pause_s = (
         max_s
         if isinstance(refusal, RefusedThere)
-        else min(NUMBERS.outgoing_backoff_s * 2 ** min(tries, 30), max_s)
+        else compute_backoff_s(tries, NUMBERS.outgoing_backoff_s, max_s)
     )
     pause_s *= random.uniform(0.75, 1.25)  # noqa: S311 - spreads load, guards nothing
     with transaction.atomic():

@@ -15,6 +15,7 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import InvalidDidError
 from capabilities.key.rules.keys import InvalidKeyError
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.gojson import read_storable_int
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -394,7 +395,7 @@ def send_with_retries(
 
 def compute_send_backoff_s(attempt: int) -> float:
     """Return how many seconds to wait before the next try; uneven, so that many senders do not come at once."""
-    max_s = min(NUMBERS.peer_try_pause_s * float(2 ** min(attempt, 30)), NUMBERS.peer_try_pause_max_s)
+    max_s = compute_backoff_s(attempt, NUMBERS.peer_try_pause_s, NUMBERS.peer_try_pause_max_s)
     return max_s * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, guards nothing
 
 

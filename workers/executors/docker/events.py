@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.streams import CONNECTION_ERRORS, iter_json_lines, stream_response_items
@@ -40,7 +41,7 @@ def watch_exits(
     then no longer says why they ended; only the report by the next engine can be handled.
     """
     reported: set[str] = set()
-    pause_s = FIRST_PAUSE_S
+    retries = 0
 
     def report(execution_id: str) -> None:
         if execution_id and execution_id not in reported:
@@ -60,7 +61,7 @@ def watch_exits(
             reported.clear()
             for execution_id in list_ended():
                 report(execution_id)
-            pause_s = FIRST_PAUSE_S
+            retries = 0
             for event in stream_response_items(
                 response, iter_json_lines(response), stop.is_set, poll_s=POLL_S
             ):
@@ -70,8 +71,8 @@ def watch_exits(
         except (ExecutorError, *CONNECTION_ERRORS):
             # The loop connects again, and availability() reports the absence of the engine.
             pass
-        stop.wait(pause_s)
-        pause_s = min(2 * pause_s, NUMBERS.docker_reconnect_max_s)
+        stop.wait(compute_backoff_s(retries, FIRST_PAUSE_S, NUMBERS.docker_reconnect_max_s))
+        retries += 1
 
 
 def has_oom_event(engine: Engine, container: str, *, since_s: float, until_s: float) -> bool:

@@ -16,13 +16,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from capabilities.rules.backoff import compute_backoff_s
 from deployments.access.worker_interfaces import ExecCommand
 from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 
 RESPONSE_TIMEOUT_S: Final = 10
-PAUSES_S: Final = (0.05, 0.1, 0.2, 0.4, 0.8)
 KILLED: Final = 128
 # How Python says that an answer has another form than QEMU's agent gives it: the guest can write anything.
 MALFORMED_ERRORS: Final = (LookupError, TypeError, ValueError, AttributeError)
@@ -103,14 +103,14 @@ class AgentCommand:
             raise build_bad_response_error() from None
 
     def _read(self) -> Iterator[tuple[str, bytes]]:
-        number = 0
+        polls = 0
         while not self._closed:
             state = self._agent.send_command("guest-exec-status", pid=self._pid)
             if state["exited"]:
                 self._code = KILLED + state["signal"] if "signal" in state else int(state.get("exitcode", 0))
                 break
-            time.sleep(PAUSES_S[min(number, len(PAUSES_S) - 1)])
-            number += 1
+            time.sleep(compute_backoff_s(polls, first_s=0.05, max_s=0.8))
+            polls += 1
         else:
             return
         if self._input_dropped:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.product import DMS
 from deployments.access.firewall.selectors import compute_node_egresses
 from node.firewall.rules.egress import FirewallVerification
@@ -52,7 +53,7 @@ class FirewallWatch:
         self._due = 0.0  # the time of the next proof
         self._quiet_until = 0.0  # the timeline hears of no further tampering before
         self._failures = 0
-        self._retry_s = 0.0  # the pause after the last failed proof
+        self._failed_proofs = 0  # in a row
 
     def poll(self, node: Node) -> None:
         """Look once."""
@@ -113,8 +114,9 @@ class FirewallWatch:
 
     def _schedule_next_proof(self, *, holds: bool) -> None:
         # Most failures pass quickly, and the machine declines guests until the next proof.
-        self._retry_s = 0.0 if holds else min(max(FRESH_S, 2 * self._retry_s), NUMBERS.firewall_retry_s)
-        self._due = self._verified_at + (NUMBERS.firewall_proof_s if holds else self._retry_s)
+        retry_s = compute_backoff_s(self._failed_proofs, FRESH_S, NUMBERS.firewall_retry_s)
+        self._failed_proofs = 0 if holds else self._failed_proofs + 1
+        self._due = self._verified_at + (NUMBERS.firewall_proof_s if holds else retry_s)
 
     def _stop_guests(self, node: Node, reason: str) -> None:
         def kill(execution_id: str) -> None:

@@ -12,6 +12,7 @@ from typing import Final, Unpack
 from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
@@ -109,11 +110,11 @@ class NetlinkTool:
             )
             with create_temporary_container(self._engine, document) as container:
                 client.start(container)
-                pause_s = FIRST_POLL_S
+                polls = 0
                 while (state := client.inspect_container(container)["State"]).get("Running"):
                     alive()
-                    time.sleep(pause_s)
-                    pause_s = min(2 * pause_s, LAST_POLL_S)
+                    time.sleep(compute_backoff_s(polls, FIRST_POLL_S, LAST_POLL_S))
+                    polls += 1
                 return _require_success(client.logs(container), state["ExitCode"])
 
         with self._engine.translate_errors("changing the container's network"):

@@ -6,6 +6,7 @@ in the environment and in private files: every user of the machine can read comm
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -27,6 +28,7 @@ from typing import Any, Final, NamedTuple
 import psutil
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import (
     RepositoryAddress,
@@ -200,16 +202,16 @@ class Restic:
         unread: list[str] | None = None,
     ) -> Generator[bytes, None, None]:
         """Yield what restic prints. A locked repository is freed of the locks of dead programs, and waited for."""
-        until, wait_s = time.monotonic() + NUMBERS.backup_lock_wait_s, 0.0
-        while True:
+        until = time.monotonic() + NUMBERS.backup_lock_wait_s
+        for retries in itertools.count():
             try:
                 yield from self._run_once(arguments, cwd, within_s or NUMBERS.backup_step_s, unread)
                 return
             except Refusal as refusal:
                 if refusal.code != LOCKED or time.monotonic() > until:
                     raise
-            sleep_unless_stopping(wait_s)
-            wait_s = min(2 * wait_s + 1, 30)
+            if retries:  # the lock of a dead program needs no wait
+                sleep_unless_stopping(compute_backoff_s(retries - 1, first_s=1.0, max_s=30.0))
             if all(map(self._is_stale_lock, self._list_locks())):
                 self._run("unlock")
 

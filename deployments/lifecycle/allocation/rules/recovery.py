@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from deployments.rules.failures import MACHINE_CAUSES
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, SupervisorSpec
 
@@ -182,7 +183,7 @@ def compute_restart_backoff_s(spec: AllocationSpec, earlier: int) -> float:
     first, longest = NUMBERS.allocation_backoff_s, NUMBERS.allocation_backoff_max_s
     if spec.restart is not None:
         first, longest = spec.restart.backoff_s, spec.restart.backoff_max_s
-    return float(min(longest, first * 2 ** min(earlier, 30)))
+    return compute_backoff_s(earlier, first, longest)
 
 
 def _get_restart_limit(spec: AllocationSpec) -> int:

@@ -7,6 +7,7 @@ from enum import Enum, auto
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 from deployments.rules import states
 from deployments.rules.failures import MACHINE_CAUSES, PLACE_LOST, Cause
 from deployments.rules.outcomes import Outcome
@@ -82,7 +83,7 @@ def derive_task_state(
 
 def compute_retry_pause_s(first_s: float, failures: int) -> float:
     """Return the pause after so many failures. It doubles up to a limit, unless the first one is longer."""
-    return float(min(first_s * 2 ** min(failures - 1, 30), max(first_s, NUMBERS.array_retry_pause_max_s)))
+    return compute_backoff_s(failures - 1, first_s, max(first_s, NUMBERS.array_retry_pause_max_s))
 
 
 def count_free_task_slots(*, at_once: int, unfinished: int, queued: int, nodes: int = 1) -> int:
