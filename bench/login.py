@@ -122,7 +122,7 @@ async def _log_in(site: BenchSite, address: int) -> bool:
     await asyncio.sleep(WINDOW_S / 2)
     async with client_at(site.url, address) as client:
         form = {"csrfmiddlewaretoken": csrf((await client.get("/login/")).text)}
-        answer = await client.post("/login/", data=form | {"username": NAME, "password": PASSWORD})
+        answer = await client.post("/login/", data=form | {"login": NAME, "password": PASSWORD})
         return answer.status_code == FOUND
 
 

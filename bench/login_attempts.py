@@ -62,7 +62,7 @@ class Attempts:
             self._proofs[client] = csrf((await client.get("/login/")).text)
         form = {
             "csrfmiddlewaretoken": self._proofs[client],
-            "username": f"somebody-{self._number}",
+            "login": f"somebody-{self._number}",
             "password": "not the password",
         }
         answer = await client.post("/login/", data=form)

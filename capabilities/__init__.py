@@ -1,5 +1,1 @@
 """Rights and their audit log: DIDs, keys, keystore, tokens and capability contexts."""
-
-from capabilities.moved import install
-
-install()

@@ -9,7 +9,3 @@ def close_database_connection() -> None:
     """Close this thread's connection to a database server before a long wait. The next query opens another one."""
     if connection.vendor != "sqlite" and not connection.in_atomic_block:
         connection.close()
-
-
-# Documented by release 0.4.
-disconnect = close_database_connection

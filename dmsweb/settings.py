@@ -349,7 +349,6 @@ SPECTACULAR_SETTINGS = {
         "dmsweb.api.schema.add_behaviors",
         "dmsweb.api.answers.shapes.add_results",
         "dmsweb.api.answers.shapes.add_shapes",
-        "dmsweb.api.misnamed.keep_misnamed",
         "dmsweb.api.schema.make_titles_unique",
     ],
     "SCHEMA_PATH_PREFIX": "/api/v1",

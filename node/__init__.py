@@ -1,5 +1,1 @@
 """The nodes of a site and its peers: messages, hardware, onboarding, ledger, ports, volumes."""
-
-from capabilities.moved import install
-
-install()

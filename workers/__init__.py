@@ -1,5 +1,1 @@
 """Celery tasks, executors and probes: the only package that touches the outside."""
-
-from capabilities.moved import install
-
-install()

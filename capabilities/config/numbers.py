@@ -14,26 +14,6 @@ from typing import Self
 
 from capabilities.config.numbers_network import BidNumbers
 
-# The variables of mechanisms that are gone. They have no effect, and `doctor` says so.
-RETIRED_VARIABLES = ("DMS_STEP_LEASE_S", "DMS_WORKER_ALIVE_S", "DMS_GOSSIP_REVOCATIONS_HEARD_MAX")
-# The variables by which earlier releases knew a setting. They count while the present one is unset.
-FORMER_VARIABLES: Mapping[str, str] = MappingProxyType(
-    {
-        "DMS_ONBOARD_MIN_PERCENT": "DMS_ONBOARD_MIN_SHARE_PERCENT",
-        "DMS_ONBOARD_MAX_PERCENT": "DMS_ONBOARD_MAX_SHARE_PERCENT",
-        "DMS_PARTS_AT_ONCE": "DMS_SHARES_AT_ONCE",
-        "DMS_PART_ASK_TIMEOUT_S": "DMS_SHARE_ASK_TIMEOUT_S",
-        "DMS_PART_LEASE_S": "DMS_SHARE_LEASE_S",
-        "DMS_PART_COMMIT_TRIES_MAX": "DMS_SHARE_COMMIT_TRIES_MAX",
-        "DMS_PART_BACKOFF_S": "DMS_SHARE_BACKOFF_S",
-        "DMS_PART_BACKOFF_MAX_S": "DMS_SHARE_BACKOFF_MAX_S",
-        "DMS_PART_POLL_S": "DMS_SHARE_POLL_S",
-        "DMS_PART_STOP_UNREACHABLE_S": "DMS_SHARE_STOP_UNREACHABLE_S",
-        "DMS_PART_STOP_MAX_S": "DMS_SHARE_STOP_MAX_S",
-        "DMS_PART_LOST_S": "DMS_SHARE_LOST_S",
-        "DMS_PART_REFUSED_S": "DMS_SHARE_REFUSED_S",
-    }
-)
 # `DMS_DEADLINES=original` sets these as the original has them; a variable of its own still overrides each.
 DEADLINES: Mapping[str, Mapping[str, float]] = MappingProxyType(
     {
@@ -711,9 +691,9 @@ class Numbers(BidNumbers):
         values: dict[str, float | int] = dict(DEADLINES.get(preset, {}))
         for field in fields(cls):
             name = f"DMS_{field.name.upper()}"
-            name = name if name in environ else FORMER_VARIABLES.get(name, name)
             text = environ.get(name)
             if text is None:
+                _refuse_former_variable(name, environ)
                 continue
             try:
                 values[field.name] = int(text) if field.type == "int" else float(text)
@@ -725,6 +705,16 @@ class Numbers(BidNumbers):
         if environ.get("DMS_FAILOVER") == "1" and not values.keys() & FAILOVER.keys():
             values |= FAILOVER
         return cls(**values)
+
+
+def _refuse_former_variable(name: str, environ: Mapping[str, str]) -> None:
+    """Raise ValueError if a setting is given only under the name that it had up to release 0.2.
+
+    With the default in its place, a machine could offer more than its owner allows, or work could run twice.
+    """
+    former = name.replace("DMS_PART", "DMS_SHARE").replace("_PERCENT", "_SHARE_PERCENT")
+    if former in environ:
+        raise ValueError(f"{former} is now called {name}; rename it")
 
 
 NUMBERS = Numbers.from_environment(os.environ)

@@ -134,7 +134,3 @@ def _make_refusal(what: str, name: str, choices: list[str], advice: str, code: s
         hint=f"{advice}, as in {choices[0]}",
         choices=choices[:CHOICES_SHOWN_MAX],
     )
-
-
-# Documented by release 0.4.
-called = filter_by_owned_name

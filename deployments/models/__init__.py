@@ -33,7 +33,7 @@ from deployments.models.exec import ExecSession, SshLogin
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
-from deployments.models.remote import Job, Part, Share
+from deployments.models.remote import Job, Part
 from deployments.models.sharing import Sharing
 from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
 from deployments.models.storage.results_copy import ResultsCopy
@@ -94,7 +94,6 @@ __all__ = [
     "ScheduleRun",
     "Secret",
     "ServiceToken",
-    "Share",
     "Sharing",
     "Sleep",
     "SshLogin",

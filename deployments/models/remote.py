@@ -139,10 +139,6 @@ class Part(Leased):
         return self.observed_generation < self.generation
 
 
-# The name in releases 0.1 and 0.2.
-Share = Part
-
-
 class Job(models.Model):
     """The provider's record of the part of another site's deployment that runs here.
 

@@ -6,13 +6,12 @@ import mimetypes
 
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse
-from django.shortcuts import redirect, render
+from django.shortcuts import render
 from django.views.decorators.cache import cache_control
 from django.views.decorators.http import require_safe
 
 from dmsweb.manual.contents import find_chapter, load_chapters, map_attachments, map_page_sources
 from dmsweb.manual.pages import load_manual_page
-from dmsweb.manual.redirects import REDIRECTS
 from dmsweb.manual.search import search_manual
 
 HITS_SHOWN = 30
@@ -35,8 +34,6 @@ def contents(request: HttpRequest) -> HttpResponse:
 @login_required
 def page(request: HttpRequest, name: str) -> HttpResponse:
     """Show one page, beside its sections and the other pages of its chapter."""
-    if name in REDIRECTS:
-        return redirect("help-page", REDIRECTS[name], permanent=True)
     if name not in map_page_sources():
         raise Http404("the manual has no such page")
     return render(

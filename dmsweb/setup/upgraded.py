@@ -77,7 +77,6 @@ SIGNS: Final[Mapping[str, Sign]] = {
     "moved_volumes": lambda at: Transfer.objects.filter(
         update__isnull=False, state="done", created_at__lt=at
     ).values_list("name", flat=True),
-    "step_lease": lambda _: "DMS_STEP_LEASE_S" in os.environ,
     "shared_service": lambda _: settings.DMS_HOME.is_service_home and connection.vendor == "postgresql",
     "mail": lambda _: "DMS_EMAIL_HOST" in os.environ or SiteSettings.objects.exclude(mail_host="").exists(),
     "other_sites": lambda _: Peer.objects.exists(),

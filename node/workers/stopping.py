@@ -56,8 +56,3 @@ def _shut_down_socket(connection: socket.socket) -> None:
     with suppress(OSError):
         # A TLS socket's own method would drop its state under the thread that reads.
         socket.socket.shutdown(connection, socket.SHUT_RDWR)
-
-
-# Documented by release 0.4.
-leave_if_stopping = raise_if_stopping
-pause = sleep_unless_stopping

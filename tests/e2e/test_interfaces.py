@@ -30,7 +30,7 @@ def executor():
 def site(executor):
     require("redis")
     # So small an offer fits on a laptop that is in use.
-    with running_site({"DMS_ONBOARD_MIN_SHARE_PERCENT": "0"}) as site:
+    with running_site({"DMS_ONBOARD_MIN_PERCENT": "0"}) as site:
         wait_for(lambda: site.read("/nodes/")["items"][0]["executors"], what="the node's executors")
         site.cli("machines", "onboard", "--cpu", "1", "--ram", "512MiB", "--disk", "1GiB", "--no-gpu")
         yield site

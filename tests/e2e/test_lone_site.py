@@ -17,7 +17,7 @@ from tests.support.site import Site, running_site
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with running_site({"DMS_P2P": "", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as running:
+    with running_site({"DMS_P2P": "", "DMS_ONBOARD_MIN_PERCENT": "1"}) as running:
         onboard_when_free(running)
         yield running
 

@@ -20,7 +20,7 @@ from tests.support.site import Site, running_site
 pytestmark = pytest.mark.timeout(900)
 QUICK = {
     "DMS_DOWNLOAD_HOSTS": HOST,
-    "DMS_ONBOARD_MIN_SHARE_PERCENT": "1",
+    "DMS_ONBOARD_MIN_PERCENT": "1",
     "DMS_NOTICE_RETRY_S": "1",
     "DMS_NOTICE_RETRY_MAX_S": "4",
     "DMS_NOTICE_TROUBLES_S": "2",

@@ -32,7 +32,7 @@ ENVIRONMENT = {
     "DMS_JOB_LEASE_S": "15",
     "DMS_JOB_REPORT_S": "2",
     "DMS_PERIODIC_NOTED_S": "1",
-    "DMS_SHARE_LOST_S": str(LOST.seconds),
+    "DMS_PART_LOST_S": str(LOST.seconds),
 }
 
 

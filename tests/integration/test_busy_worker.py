@@ -43,7 +43,7 @@ Worker = subprocess.Popen[bytes]
 @pytest.fixture(scope="module")
 def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[DjangoCommands]:
     """An onboarded site without a worker."""
-    settings = {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_PERIODIC_NOTED_S": "1"}
+    settings = {"DMS_ONBOARD_MIN_PERCENT": "1", "DMS_PERIODIC_NOTED_S": "1"}
     with stop_afterwards(DjangoCommands(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
         copy_into_home(made.home)
         made.manage("migrate")

@@ -58,7 +58,7 @@ def log_in(public: Public, browser: httpx.Client) -> None:
     page = browser.get("/login/")
     token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', page.text)
     assert token
-    form = {"username": "admin", "password": found[1], "csrfmiddlewaretoken": token[1]}
+    form = {"login": "admin", "password": found[1], "csrfmiddlewaretoken": token[1]}
     answer = browser.post("/login/", data=form)
     assert answer.status_code == 302, answer.text
 

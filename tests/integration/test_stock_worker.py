@@ -31,7 +31,7 @@ def site() -> Iterator[Site]:
     """A site whose Redis has a password, and whose beat does not compare rows with containers meanwhile."""
     for name in ("assets", "docker", "bwrap"):
         require(name)
-    settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}
+    settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}", "DMS_ONBOARD_MIN_PERCENT": "1"}
     with running_site(settings | {"DMS_SWEEP_IDLE_S": "3600"}) as found:
         operations.onboard_when_free(found)
         yield found
@@ -190,7 +190,7 @@ def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_pa
 
 def test_stock_processes_know_their_node_on_a_site_of_two_machines() -> None:
     require("bwrap")
-    with run_machines({"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as site:
+    with run_machines({"DMS_ONBOARD_MIN_PERCENT": "1"}) as site:
         site.join("two").cli("down")
         with (
             stop_afterwards(DjangoCommands(site.workers["two"].home)) as further,

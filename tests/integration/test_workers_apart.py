@@ -36,7 +36,7 @@ from tests.support.trees import find_files_containing
 
 pytestmark = pytest.mark.timeout(600)
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
-QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_SHARE_LOST_S": "27"}
+QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_PART_LOST_S": "27"}
 
 
 @pytest.fixture(scope="module")

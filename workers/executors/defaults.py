@@ -167,7 +167,3 @@ class BaseExecutor(Executor):
         """Run a command through `open_terminal`, without a TTY and without input."""
         terminal = self.open_terminal(execution_id, ExecCommand(argv=tuple(argv), user=user or ""))
         return commands.wait_for_command(terminal, timeout_s=timeout_s, max_bytes=max_bytes)
-
-
-# Documented by release 0.4.
-Defaults = BaseExecutor

@@ -67,7 +67,3 @@ def remove_stale_task_locks() -> None:
             if path.stat().st_mtime < time.time() - LEFT_OVER_S:
                 with hold_file_lock_if_free(path):
                     pass
-
-
-# Documented by release 0.4.
-alone = run_exclusively

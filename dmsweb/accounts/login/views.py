@@ -32,15 +32,6 @@ class PasswordLoginView(LoginView):  # type: ignore[misc]
 
     template_name = "pages/login.html"
 
-    def get_form_kwargs(self) -> dict[str, Any]:
-        """Accept the name as `username`, which clients of earlier releases send."""
-        kwargs: dict[str, Any] = super().get_form_kwargs()
-        data = kwargs.get("data")
-        if data is not None and "login" not in data:
-            kwargs["data"] = data.copy()
-            kwargs["data"]["login"] = data.get("username", "")
-        return kwargs
-
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         """Add the name of the identity provider, if there is one."""
         context: dict[str, object] = super().get_context_data(**kwargs)

@@ -32,7 +32,6 @@ def run_machine_checks(home: Home) -> list[CheckResult]:
         "priority": lambda: host.check_priority(home),
         "clock": host.check_clock,
         "proxy": host.check_proxy,
-        "settings": host.check_retired_settings,
         "docker": containers.check_engine,
         "limits": containers.check_limits,
         "networks": containers.check_networks,

@@ -11,7 +11,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from capabilities.config.numbers import NUMBERS, RETIRED_VARIABLES
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.env import env_text
 from dmsweb.home import Home
@@ -198,17 +198,4 @@ def check_proxy() -> CheckResult:
         f"{', '.join(used)} set and NO_PROXY does not name this machine",
         "calls to the local site may go to the proxy",
         "export NO_PROXY=localhost,127.0.0.1",
-    )
-
-
-def check_retired_settings() -> CheckResult | None:
-    """Name the variables that are set for a mechanism which this release does not have."""
-    if not (names := [name for name in RETIRED_VARIABLES if name in os.environ]):
-        return None
-    return CheckResult(
-        "settings",
-        False,
-        f"{', '.join(names)}: this release has no such setting",
-        "it is ignored",
-        "unset it",
     )

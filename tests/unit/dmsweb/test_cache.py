@@ -104,7 +104,7 @@ def test_login_and_failed_attempt_limits_work_without_redis(cache_at, tmp_path, 
     cache_at(f"unix://{tmp_path}/none")
 
     def status(name, password):
-        return client.post("/login/", {"username": name, "password": password}).status_code
+        return client.post("/login/", {"login": name, "password": password}).status_code
 
     for _ in range(5):
         assert status("alice", "wrong") != 302

@@ -30,7 +30,7 @@ from tests.support.web.people import PASSWORD
 
 pytestmark = pytest.mark.slow
 
-BOB = {"username": "bob", "password": PASSWORD}
+BOB = {"login": "bob", "password": PASSWORD}
 
 
 @pytest.fixture(autouse=True)
@@ -157,21 +157,21 @@ def test_too_many_login_attempts_get_429_with_retry_after(people):
     client = Client()
     for _ in range(NUMBERS.logins_per_minute_of_address):
         assert client.get("/login/").status_code == 200
-    codes = [client.post("/login/", {"username": "bob", "password": "no"}).status_code for _ in range(40)]
+    codes = [client.post("/login/", {"login": "bob", "password": "no"}).status_code for _ in range(40)]
     assert codes[-1] == 429
     answer = client.post("/login/", BOB)
     assert (answer.status_code, answer["Retry-After"]) == (429, "60")
     assert b"Too many attempts" in answer.content
     assert b"Try again in 60 seconds" in answer.content
     other = Client(REMOTE_ADDR="192.0.2.7")
-    assert other.post("/login/", {"username": "charlie", "password": PASSWORD}).status_code == 302
+    assert other.post("/login/", {"login": "charlie", "password": PASSWORD}).status_code == 302
 
 
 def test_password_pages_return_429_with_retry_after_when_hashing_is_saturated(people, settings, monkeypatch):
     settings.PASSWORD_HASHERS = ["dmsweb.accounts.password.hasher.Hasher"]
     monkeypatch.setattr(hasher, "_queue_slots", threading.Semaphore(0))
     asked = [
-        Client().post("/login/", {"username": "nobody", "password": PASSWORD}),
+        Client().post("/login/", {"login": "nobody", "password": PASSWORD}),
         Client().post(link(people), {"name": "dora", "password": PASSWORD}),
     ]
     for answer in asked:
@@ -212,7 +212,7 @@ def test_session_can_be_ended_only_by_its_owner(people):
         client.post("/login/", BOB)
     lost = UserSession.objects.get(user_agent="browser 1")
     charlie = Client()
-    charlie.post("/login/", {"username": "charlie", "password": PASSWORD})
+    charlie.post("/login/", {"login": "charlie", "password": PASSWORD})
     for pk in (lost.pk, "9" * 30, "x"):
         assert b"has already ended" in charlie.post("/account/logins/", {"login": pk}, follow=True).content
     assert second.get("/").status_code == 200

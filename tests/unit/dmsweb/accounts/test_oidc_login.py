@@ -245,7 +245,7 @@ def test_invitation_that_is_no_longer_valid_creates_no_account(people, provider)
 
 def test_user_can_connect_and_disconnect_the_provider(people, provider):
     client = Client()
-    client.post("/login/", {"username": "bob", "password": PASSWORD})
+    client.post("/login/", {"login": "bob", "password": PASSWORD})
     page = client.get("/account/connections/")
     assert b"No provider is connected yet" in page.content
     assert b"Connect Acme" in page.content
@@ -263,7 +263,7 @@ def test_user_can_connect_and_disconnect_the_provider(people, provider):
     people.bob.set_password(PASSWORD)
     people.bob.save()
     client = Client()
-    client.post("/login/", {"username": "bob", "password": PASSWORD})
+    client.post("/login/", {"login": "bob", "password": PASSWORD})
     client.post("/account/connections/", {"account": account.pk})
     assert not SocialAccount.objects.exists()
 

@@ -55,8 +55,7 @@ def bare(schema: dict[str, Any], place: str, seen: set[str]) -> Iterator[str]:
     for part in parts:
         yield from bare(part, place, seen)
     for member, part in schema.get("properties", {}).items():
-        if not part.get("deprecated"):
-            yield from bare(part, f"{place}.{member}", seen)
+        yield from bare(part, f"{place}.{member}", seen)
     is_closed = schema.get("properties") or schema.get("additionalProperties") is False
     if not (parts or is_closed or "enum" in schema) and "object" in schema.get("type", "object"):
         yield place

@@ -408,10 +408,3 @@ def test_doctor_checks_for_the_programs_that_the_router_image_needs():
     # The doctor runs before the environment exists, so it cannot import the executors' lists.
     assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.WIREGUARD_GO)
     assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
-
-
-def test_retired_setting_is_reported_without_blocking_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert host.check_retired_settings() is None
-    monkeypatch.setenv("DMS_STEP_LEASE_S", "3600")
-    check = host.check_retired_settings()
-    assert check is not None and "DMS_STEP_LEASE_S" in check.detail and not check.needed

@@ -12,7 +12,6 @@ from django.urls import resolve
 
 from dmsweb.manual.contents import CONTENTS, load_chapters, map_attachments, map_page_sources
 from dmsweb.manual.pages import load_manual_page, parse_manual_page
-from dmsweb.manual.redirects import REDIRECTS
 from dmsweb.manual.search import search_manual
 from tests.support.require import ROOT
 from tests.support.web.people import People
@@ -45,14 +44,6 @@ def test_user_can_navigate_from_the_contents_to_a_page_and_its_picture(people: P
     assert "unsafe" not in page["Content-Security-Policy"]
     assert bob.get("/help/file/pictures/chain.svg")["Content-Type"] == "image/svg+xml"
     assert bob.get("/help/file/ensemble.schema.json").json()["title"] == "Ensemble"
-
-
-def test_removed_page_redirects_to_its_replacement(people: People) -> None:
-    bob = people.client("bob")
-    assert REDIRECTS.keys().isdisjoint(map_page_sources())
-    for former, present in REDIRECTS.items():
-        answer = bob.get(f"/help/{former}/", follow=True)
-        assert (answer.redirect_chain, answer.status_code) == ([(f"/help/{present}/", 301)], 200)
 
 
 @pytest.mark.parametrize(

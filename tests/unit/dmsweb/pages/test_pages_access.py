@@ -151,10 +151,10 @@ def test_post_without_csrf_token_is_refused(people):
 def test_login_accepts_the_right_password_and_refuses_a_wrong_one(people):
     client = Client()
     assert client.get("/login/").status_code == 200
-    wrong = client.post("/login/", {"username": "bob", "password": "no"})
+    wrong = client.post("/login/", {"login": "bob", "password": "no"})
     assert wrong.status_code == 200
     assert b'role="alert"' in wrong.content
-    right = client.post("/login/?next=/nodes/", {"username": "bob", "password": "correct horse battery"})
+    right = client.post("/login/?next=/nodes/", {"login": "bob", "password": "correct horse battery"})
     assert right.status_code == 302
     assert client.get("/").status_code == 200
 

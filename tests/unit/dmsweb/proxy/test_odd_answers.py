@@ -193,7 +193,7 @@ async def test_the_login_keeps_every_byte_of_path_and_query(
         people.bob.save()
         browser = Client(headers={"host": urlsplit(to).netloc})
         login = browser.get(to)["Location"]
-        back = browser.post(login, {"username": "bob", "password": "a long password"})["Location"]
+        back = browser.post(login, {"login": "bob", "password": "a long password"})["Location"]
         return str(browser.get(back)["Location"])
 
     await sync_to_async(PublishedService(people).ask)("publish", EnsembleID="shop", Port=80, Access="login")

@@ -78,7 +78,7 @@ async def test_ending_a_login_closes_its_sockets(people, announced, how):
 def test_login_is_deleted_before_its_end_is_announced(people, monkeypatch, path):
     client, other = Client(), Client()
     for one in (client, other):
-        one.post("/login/", {"username": "bob", "password": PASSWORD})
+        one.post("/login/", {"login": "bob", "password": PASSWORD})
     found = []
     monkeypatch.setattr(
         "dmsweb.accounts.live.publish_live_update", lambda *_: found.append(Session.objects.count())

@@ -57,5 +57,5 @@ def test_no_candidate_takes_the_lease_while_its_holder_may_still_act(events):
 def test_failover_extends_job_lease_and_loss_timeout_together_or_not_at_all():
     longer = Numbers.from_environment({"DMS_FAILOVER": "1"})
     assert (longer.job_lease_s, longer.part_lost_s) == (90, 98)
-    own = Numbers.from_environment({"DMS_FAILOVER": "1", "DMS_SHARE_LOST_S": "30"})
+    own = Numbers.from_environment({"DMS_FAILOVER": "1", "DMS_PART_LOST_S": "30"})
     assert (own.job_lease_s, own.part_lost_s) == (Numbers.job_lease_s, 30)
