@@ -18,7 +18,7 @@ from pathlib import Path
 
 import yaml
 
-from deployments.spec.ensemble import units
+from capabilities.rules import units
 from deployments.spec.ensemble.fields.field_types import SIZES
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate import Translation, translate_compose

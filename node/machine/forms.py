@@ -11,11 +11,12 @@ from django import forms
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
+from capabilities.rules.units import GIB
 from node.capability.rules.preferences import INTERRUPTIBLE, KEEP_AWAKE, is_interruptible
 from node.machine.rules import desktop
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts, MachineUsage
-from node.machine.rules.quantities import GIB, format_byte_size
+from node.machine.rules.quantities import format_byte_size
 from node.machine.services.hardware import usage_of
 from node.machine.services.onboarding import find_base_offer, is_first_offer
 from node.models import Node

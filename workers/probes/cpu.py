@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psutil
 
+from capabilities.rules.units import parse_binary_size
 from node.machine.rules.resources import CpuTraits, normalize_architecture
 from workers.probes import cgroup
 
@@ -62,13 +63,5 @@ def _read_clock_hz(info: dict[str, str]) -> int:
 
 def _read_cache_bytes(info: dict[str, str], devices: Path) -> int:
     """Return the size of the first core's largest cache."""
-    sizes = []
-    for size in devices.glob("cpu0/cache/index*/size"):
-        text = size.read_text().strip()
-        factor = {"K": 1 << 10, "M": 1 << 20}.get(text[-1:], 1)
-        digits = text.rstrip("KM")
-        sizes.append(int(digits) * factor if digits.isdigit() else 0)
-    if sizes:
-        return max(sizes)
-    kilobytes = info.get("cache size", "").split(" ")[0]
-    return int(kilobytes) << 10 if kilobytes.isdigit() else 0
+    sizes = [file.read_text() for file in devices.glob("cpu0/cache/index*/size")]
+    return max(parse_binary_size(size) or 0 for size in sizes or [info.get("cache size", "")])

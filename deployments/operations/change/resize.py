@@ -7,6 +7,7 @@ from dataclasses import replace
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.units import format_exact_size
 from deployments.lifecycle.content.services import ChangeTriggers
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Deployment
@@ -42,7 +43,7 @@ def build_resize_change(deployment: Deployment, author: Identity, limits: JobLim
         edits[(*allocation_path, "resources", "name")] = template
     for resource, size_bytes in (("ram", limits.ram_bytes), ("disk", limits.disk_bytes)):
         if size_bytes:  # as with the options of `run`, the size is both the reservation and the limit
-            edits[(*allocation_path, "resources", resource)] = {"size": _format_exact_size(size_bytes)}
+            edits[(*allocation_path, "resources", resource)] = {"size": format_exact_size(size_bytes)}
     if limits.max_runtime_s:
         duration = f"{limits.max_runtime_s:.3f}".removesuffix(".000") + "s"
         edits[(*root, "max_runtime")] = duration
@@ -68,10 +69,3 @@ def _record_resized_settings(deployment: Deployment, resized_text: str) -> Overr
         setting: read_setting(before, setting) for setting in list_edited_settings(before, after)
     }
     return resized | stored.overrides
-
-
-def _format_exact_size(size_bytes: int) -> str:
-    for shift, unit in ((30, "GiB"), (20, "MiB")):
-        if size_bytes % (1 << shift) == 0:
-            return f"{size_bytes >> shift}{unit}"
-    return f"{size_bytes}B"

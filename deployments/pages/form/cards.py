@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from capabilities.rules.units import GIB
 from deployments.pages.form import rules
 from deployments.pages.form.draft import DeploymentDraft
 from deployments.placement.bids.rules.signed import GpuKind
 from deployments.placement.services.choice import PricedBid
 from node.capability.rules.money import InvalidSettingError, Rates
-from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Gpu, Resources
 
 

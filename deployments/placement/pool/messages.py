@@ -6,8 +6,8 @@ from datetime import datetime
 
 from pydantic import Field
 
+from capabilities.rules.units import GIB
 from node.actors.rules.message import Message
-from node.machine.rules.quantities import GIB
 from node.pages.rules.formats import describe_connection
 
 

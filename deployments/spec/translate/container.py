@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from deployments.spec.ensemble import units
+from capabilities.rules import units
 from deployments.spec.ensemble.names import is_host_name
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.spec.ensemble.workload.model import GRACE, GRACE_MAX_S, Workload

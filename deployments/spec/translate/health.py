@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble import units
+from capabilities.rules import units
 from deployments.spec.ensemble.fields.healthcheck import MAX_START_PERIOD_S, RETRIES_MAX
 from deployments.spec.ensemble.model import KEEP
 from deployments.spec.ensemble.text.tree import Scalar

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
+from capabilities.rules.units import format_exact_size, parse_binary_size
 from deployments.spec.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
 from deployments.spec.ensemble.model import OFFER
 from deployments.spec.ensemble.text.tree import Mapping, Scalar
@@ -17,8 +17,6 @@ from deployments.spec.translate.notes import ComposeSection, extract_text_list
 CPU_CORES: Final = "0.05"
 RAM: Final = "64MiB"
 DISK: Final = "0"
-_BYTES = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*([kmgtKMGT]?)(?:[iI]?[bB])?")
-_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _VENDORS = {"nvidia": "NVIDIA", "amd": "AMD"}
 # NVIDIA's toolkit gives these capabilities to a container that asks for a GPU.
 _GRANTED = frozenset({"gpu", "nvidia", "compute", "utility"})
@@ -133,27 +131,16 @@ def _parse_cores(text: str) -> str | None:
 def read_shm_size(part: ComposeSection) -> dict[str, int]:
     """Return the member `shm_size` of a service or a build, in bytes."""
     text = part.read_text("shm_size")
-    if amount := _parse_bytes(text):
+    if amount := parse_binary_size(text):
         return {"shm_size": amount}
     if text not in ("", "0"):
         part.record_difference("shm_size", f"{text[:40]!r} is no size", "such as 512m")
     return {}
 
 
-def _parse_bytes(text: str) -> int:
-    """Return a size as compose reads it, or 0. Its `gb` is 1024 times its `mb`, unlike that of an ensemble."""
-    match = _BYTES.fullmatch(text.strip())
-    amount = int(Decimal(match[1]) * 1024 ** _POWERS[match[2].lower()]) if match else 0
-    return amount if amount < 1 << 60 else 0
-
-
 def _normalize_size(text: str) -> str | None:
-    if not (amount := _parse_bytes(text)):
-        return None
-    for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
-        if amount % factor == 0:
-            return f"{amount // factor}{unit}"
-    return f"{amount}B"
+    amount = parse_binary_size(text)
+    return format_exact_size(amount) if amount else None
 
 
 def _add_reserved_devices(reserved: ComposeSection, sizing: Sizing) -> None:

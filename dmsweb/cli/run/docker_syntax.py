@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 import click
 
+from capabilities.rules.units import format_exact_size, parse_binary_size
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments
 from dmsweb.client.script.command import is_script_form
 from node.machine.rules.executors import get_abilities
 
 _LETTERS = re.compile(r"-[dit]+")
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)(?:([kmgt])i?)?b?", re.IGNORECASE)
 
 
 class RunCommand(PassthroughCommand):
@@ -49,7 +49,7 @@ class DockerSize(click.ParamType[str]):
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the size as an ensemble writes it."""
-        match = _SIZE.fullmatch(str(value))
-        if match is None:
+        size = parse_binary_size(str(value))
+        if size is None:
             self.fail(f"{value!r} is not a size such as 512m or 2g", param, ctx)
-        return f"{match[1]}{match[2].upper()}iB" if match[2] else f"{match[1]}B"
+        return format_exact_size(size)

@@ -16,6 +16,7 @@ from django.utils.text import Truncator
 
 from capabilities.admin import build_fixed_values_filter
 from capabilities.paging import prefix_related_fields
+from capabilities.rules.units import GIB
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import PAUSED_INSTANCE, RESTARTING, STANDING
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
@@ -36,7 +37,6 @@ from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import invoke_and_report
 from node.machine.rules.executors import list_executor_names
-from node.machine.rules.quantities import GIB
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import PortReservation
 from node.pages.rules.states import get_state_label

@@ -14,6 +14,7 @@ from django.http import HttpRequest
 from django.urls import reverse
 from django.utils import timezone
 
+from capabilities.rules.units import GIB
 from deployments.rules.states import ALLOCATION_TERMINAL
 from dmsweb.pages.admin.columns import render_links, render_with_note
 from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
@@ -24,7 +25,6 @@ from node.admin import NodeAdmin, invoke_and_report
 from node.capability.views import BENCHMARK
 from node.machine.rules.gpu_state import GpuStatus, find_gpu_states
 from node.machine.rules.hardware import GpuUse
-from node.machine.rules.quantities import GIB
 from node.machine.services.balance import build_ledger_account
 from node.machine.views import DRAIN
 from node.models import Node, Reservation, UsageSample

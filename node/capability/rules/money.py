@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from decimal import ROUND_CEILING, ROUND_HALF_UP, Context, Decimal, InvalidOperation
 from typing import Any, Final, TypedDict
 
-from node.machine.rules.quantities import GIB
+from capabilities.rules.units import GIB
 from node.machine.rules.resources import Resources
 
 FREE: Final = "free"

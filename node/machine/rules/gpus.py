@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict, cast
 
 from capabilities.config.numbers import NUMBERS
-from node.machine.rules.quantities import GIB
+from capabilities.rules.units import GIB
 
 # The program of NVIDIA's container toolkit that an engine calls for containers with GPUs.
 NVIDIA_HOOK: Final = "nvidia-container-runtime-hook"

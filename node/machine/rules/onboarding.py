@@ -12,11 +12,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.units import GIB
 from node.machine.rules.gpu_arithmetic import sort_gpus
 from node.machine.rules.gpus import VRAM_ROUNDING_BYTES, Gpu
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.rules.ledger import NOTHING, Headroom, list_headroom_gaps
-from node.machine.rules.quantities import GIB, format_byte_size, format_cores, parse_bytes, parse_centicores
+from node.machine.rules.quantities import format_byte_size, format_cores, parse_bytes, parse_centicores
 from node.machine.rules.resources import Resources, ShortageError, subtract_resources
 
 ALL_GPUS: Final = "all"

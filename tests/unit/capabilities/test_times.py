@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.units import InvalidQuantityError, parse_duration_ns
 from deployments.access.logs.query import parse_log_query
 from deployments.placement.quota.rules import KINDS
-from deployments.spec.ensemble.units import InvalidQuantityError, parse_duration_ns
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.rights.cap_give import _parse_expiry_ns

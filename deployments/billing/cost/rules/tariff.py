@@ -9,11 +9,11 @@ from decimal import ROUND_CEILING, ROUND_DOWN, Decimal
 from typing import Any
 
 from capabilities.rules.statements import Statement
+from capabilities.rules.units import GIB
 from deployments.billing.cost.rules.amounts import EXACT, HOUR_S, LINE_PRECISION, sum_exactly
 from deployments.billing.cost.rules.terms import RESOURCE_FEES, SECONDS, Model, Payment
 from deployments.statements.placement import VolumePrice
 from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
-from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Resources
 
 

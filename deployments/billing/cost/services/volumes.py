@@ -10,6 +10,7 @@ from django.db import transaction
 from django.db.models import Max, Q
 
 from capabilities.models import Identity
+from capabilities.rules.units import GIB
 from deployments.billing.cost.rules.amounts import EXACT, ChargeKind
 from deployments.billing.cost.rules.spans import OPEN, to_epoch_second
 from deployments.billing.cost.rules.terms import SECONDS
@@ -17,7 +18,6 @@ from deployments.billing.cost.services.charges import load_billed_until
 from deployments.models import Charge, Deployment
 from deployments.spec.formats.bundle import COPIES_VOLUME
 from node.capability.rules.money import Money
-from node.machine.rules.quantities import GIB
 from node.models import Volume
 from node.volume.person_keys import split_person_key
 from node.volume.rules import JOB_CACHE_VOLUME

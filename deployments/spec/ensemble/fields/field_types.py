@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeVar
 
-from deployments.spec.ensemble import schema_fragments, units
+from capabilities.rules import units
+from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.fields.reader import (
     FieldReader,
     open_field_reader,
@@ -22,7 +23,7 @@ from deployments.spec.ensemble.text import tree
 Item = TypeVar("Item")
 Inner = TypeVar("Inner", bound=Record)
 # Sizes as people write them for containers: 512m.
-SIZES: Final = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, **units.SIZES}
+SIZES: Final = {**units.SIZES, **{prefix: units.BINARY_SIZES[prefix] for prefix in "KMG"}}
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
-from deployments.spec.ensemble import units
+from capabilities.rules import units
 from deployments.spec.ensemble.problems import (
     ParserLimitError,
     Problem,

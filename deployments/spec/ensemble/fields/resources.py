@@ -7,7 +7,8 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final
 
-from deployments.spec.ensemble import schema_fragments, units
+from capabilities.rules import units
+from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.fields import field_types
 from deployments.spec.ensemble.fields.reader import FieldReader, MapShape, ParseContext, open_field_reader
 from deployments.spec.ensemble.fields.records import Spec, declare_field

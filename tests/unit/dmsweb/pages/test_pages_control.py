@@ -131,7 +131,7 @@ def test_quotas_are_shown_and_set_on_their_page(people):
     assert "1 core of 1.5 cores" in text
     assert "Change limits" in text
     assert (
-        "is not a number"
+        "must be a valid number"
         in admin.post(
             "/account/quota/", {"deployments": "1", "cpu_centicores": "x"}, follow=True
         ).content.decode()

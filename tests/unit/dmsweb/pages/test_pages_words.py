@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from capabilities.rules.units import GIB
 from deployments.models import Allocation, Bid, Deployment
 from dmsweb.pages.templatetags.dms import middle, sentence, short_ids
-from node.machine.rules.quantities import GIB
 from node.models import Reservation
 from node.pages.rules.formats import (
     format_core_number,

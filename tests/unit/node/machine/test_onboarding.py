@@ -99,9 +99,9 @@ def test_vram_used_by_other_programs_cannot_be_offered() -> None:
 @pytest.mark.parametrize(
     ("resources", "gpus", "no_gpu", "words"),
     [
-        ({"cpu": {"cores": "two"}}, "", True, "not a number"),
+        ({"cpu": {"cores": "two"}}, "", True, "must be a valid number"),
         ({"ram": {"size": "4 blobs"}}, "", True, "unknown unit"),
-        ({"disk": {"size": float("nan")}}, "", True, "not a finite number"),
+        ({"disk": {"size": float("nan")}}, "", True, "must be a valid number"),
         ({}, "0:4", True, "exclude each other"),
         ({}, "7:4", False, "not a GPU of this machine"),
         ({}, "0:4,0:4", False, "named twice"),

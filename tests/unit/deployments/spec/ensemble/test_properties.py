@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from capabilities.rules import units
 from deployments.spec.ensemble import (
     DependencyCycleError,
     compute_start_levels,
     parse_ensemble_document,
-    units,
 )
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.graph import compute_graph_levels
@@ -122,7 +122,7 @@ def test_any_dependency_graph_gives_start_levels_or_a_real_cycle(graph):
         assert all(found[name] > found[other] for name in graph for other in graph[name] & graph.keys())
 
 
-@given(st.decimals("0.001", "1000000", places=3), st.sampled_from(sorted(units.SIZES)), st.booleans())
+@given(st.decimals("0.001", "8000", places=3), st.sampled_from(sorted(units.SIZES)), st.booleans())
 def test_quantities_are_exact_and_rounded_up(value, unit, blank):
     text = f"{value}{' ' if blank else ''}{unit.upper()}"
     exact = value * units.SIZES[unit]

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from capabilities.rules.units import parse_binary_size
 from workers.executors.docker.rules.dockerfile import (
     Instruction,
     parse_boolean_option,
@@ -36,7 +37,6 @@ _OPTIONS: Final = {
     SSH: ("required", *_OWNED),
 }
 _SHARING: Final = ("shared", "private", "locked")
-_SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)i?b?", re.IGNORECASE | re.ASCII)
 _NETWORKS: Final = ("default", "none", "host")
 
 
@@ -158,7 +158,7 @@ def _parse_number(step: Instruction, options: Mapping[str, str], key: str, defau
 
 
 def _parse_size(step: Instruction, text: str) -> int:
-    match = _SIZE.fullmatch(text)
-    if match is None:
+    size = parse_binary_size(text)
+    if size is None:
         raise step.build_error(f"--mount: {text[:40]!r} is no size", "such as 64m")
-    return int(float(match[1]) * (1 << 10 * " kmgt".index(match[2].lower() or " ")))
+    return size
