@@ -31,3 +31,12 @@ def is_version_at_least(reported: str, minimum: str) -> bool:
     return reported_match is not None and tuple(map(int, reported_match.groups())) >= tuple(
         map(int, minimum_match.groups())
     )
+
+
+def is_older_release(reported: str, release: str) -> bool:
+    """Say whether `reported`, the version that another site reported, is before `release`; false if it is invalid."""
+    reported_match, release_match = VERSION_PATTERN.match(reported), VERSION_PATTERN.match(release)
+    assert release_match, release
+    return reported_match is not None and tuple(map(int, reported_match.groups())) < tuple(
+        map(int, release_match.groups())
+    )

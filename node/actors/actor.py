@@ -62,6 +62,8 @@ from node.selectors import get_site_node
 from node.status.counters import INVOCATIONS
 
 IDENTITY_CACHE_SIZE = 4096
+# Gets the DID of an authorized sender and the behavior, and may raise Refusal. It runs in the mailbox, so it may wait.
+SenderCheck = Callable[[str, str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +137,12 @@ class Actor:
         return replace(draft, capabilities=tokens, traceparent=carried()).sign(self._key)
 
     def receive(
-        self, data: bytes | Envelope, *, remote_addr: str = "", refusal_limiter: RefusalLimiter | None = None
+        self,
+        data: bytes | Envelope,
+        *,
+        check_sender: SenderCheck,
+        remote_addr: str = "",
+        refusal_limiter: RefusalLimiter | None = None,
     ) -> Envelope | None:
         """Handle one envelope; see `node.actors.invocation.receive`."""
         caller = RemoteCaller(remote_addr, refusal_limiter)
@@ -146,7 +153,7 @@ class Actor:
             envelope.verify()
         try:
             with caller:
-                run_behavior = self._admit(envelope, caller)
+                run_behavior = self._admit(envelope, caller, check_sender)
             # Outside `with caller`: a handler's refusal must not count against an authorized sender's address.
             response = run_behavior()
         except Refusal as refusal:
@@ -166,7 +173,9 @@ class Actor:
             hint="GET /api/v1/actor/handle says how this node is addressed",
         )
 
-    def _admit(self, envelope: Envelope, caller: RemoteCaller) -> Callable[[], Payload]:
+    def _admit(
+        self, envelope: Envelope, caller: RemoteCaller, check_sender: SenderCheck
+    ) -> Callable[[], Payload]:
         """Check that the sender may invoke the behavior, and return a callable that runs it."""
         now_ns = self._clock()
         context = selectors.get_site_context()
@@ -196,7 +205,7 @@ class Actor:
                 NUMBERS.public_limit_allow,
             )
         admitted = self._authorize(envelope, entry, payload, caller, now_ns, context)
-        return partial(self._run_in_mailbox, envelope, entry, payload, admitted, caller, topic)
+        return partial(self._run_in_mailbox, envelope, entry, payload, admitted, caller, topic, check_sender)
 
     def _validate_topic(self, envelope: Envelope, entry: Behavior) -> str:
         if not envelope.broadcast:
@@ -314,6 +323,7 @@ class Actor:
         admitted: AuthorizedInvocation,
         caller: RemoteCaller,
         topic: str,
+        check_sender: SenderCheck,
     ) -> Payload:
         request_id = context.get_request_id() or uuid.uuid4().hex
 
@@ -327,6 +337,7 @@ class Actor:
             # The nonce is used up only now: a message that a full mailbox refused may be sent again unchanged.
             with caller:  # a replay counts as a refusal: anybody can repeat a signed message
                 nonces.consume_nonce(envelope, now_ns)
+            check_sender(admitted.invoker.did, entry.path)
             call = Call(
                 invoker=admitted.invoker,
                 node=self._get_cached_site_node(),

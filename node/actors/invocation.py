@@ -30,6 +30,7 @@ from node.actors.rules.idempotency import IdempotencyKey
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node
+from node.peers.services.sending import refuse_outdated_sender
 from node.selectors import get_site_node
 
 
@@ -96,4 +97,6 @@ def receive(
     `patience` counts every refusal before authorization against `remote_addr`, whether it is raised or sent
     as a reply. Raise Refusal `too_many_refusals` above the limit.
     """
-    return get_local_actor().receive(data, remote_addr=remote_addr, refusal_limiter=patience)
+    return get_local_actor().receive(
+        data, remote_addr=remote_addr, refusal_limiter=patience, check_sender=refuse_outdated_sender
+    )

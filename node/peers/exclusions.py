@@ -1,4 +1,4 @@
-"""Sites that are refused: blocked ones, and ones with which this site has ended its agreement.
+"""Sites that are refused: blocked ones, outdated ones, and ones with which this site has ended its agreement.
 
 The end of an agreement is an anchor of the kind `ended` in the site's own context, which every decision about a token
 or a DID reads. It survives restarts, updates and restored backups, until one of the two sites joins the other again.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from datetime import datetime
+from typing import NamedTuple
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
@@ -17,9 +18,16 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT, get_site_context
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
+from node.peers.rules.releases import find_release_refusal
+
+
+class _ExcludedSites(NamedTuple):
+    block_reasons: dict[str, str]
+    outdated: frozenset[str]
+
 
 _lock = threading.Lock()
-_blocked_cache: list[tuple[float, dict[str, str]]] = []
+_blocked_cache: list[tuple[float, _ExcludedSites]] = []
 
 
 def refuse_blocked_sender(envelope: Envelope) -> None:
@@ -39,7 +47,7 @@ def refuse_blocked_sender(envelope: Envelope) -> None:
 
 def describe_block(did: str) -> str:
     """Return a sentence that says that a DID is blocked, and why; empty when it is not."""
-    reason = _load_blocked().get(did)
+    reason = _load_excluded_sites().block_reasons.get(did)
     if reason is None:
         return ""
     return f"this site has blocked {did}: {reason}" if reason else f"this site has blocked {did}"
@@ -56,22 +64,31 @@ def require_not_blocked(peer: Peer | None) -> None:
         )
 
 
+def find_outdated_peer(did: str) -> Peer | None:
+    """Return the site with this DID if its last hello has named a release that is too old."""
+    return Peer.objects.filter(did=did).first() if did in _load_excluded_sites().outdated else None
+
+
 def clear_blocked_cache() -> None:
-    """Clear the cached list of blocked sites after this process has changed it."""
+    """Clear the cached lists of blocked and outdated sites after this process has changed one."""
     with _lock:
         _blocked_cache.clear()
 
 
-def _load_blocked() -> dict[str, str]:
+def _load_excluded_sites() -> _ExcludedSites:
     # Cached for `blocked_kept_s` seconds, because every message asks for it.
     now = time.monotonic()
     with _lock:
         if _blocked_cache and now - _blocked_cache[0][0] < NUMBERS.blocked_kept_s:
             return _blocked_cache[0][1]
-    reason_by_did = dict(Peer.objects.exclude(blocked_at=None).values_list("did", "blocked_reason"))
+    rows = list(Peer.objects.values_list("did", "version", "blocked_at", "blocked_reason"))
+    sites = _ExcludedSites(
+        {did: reason for did, _, blocked_at, reason in rows if blocked_at},
+        frozenset(did for did, release, *_ in rows if find_release_refusal(did, release)),
+    )
     with _lock:
-        _blocked_cache[:] = [(now, reason_by_did)]
-    return reason_by_did
+        _blocked_cache[:] = [(now, sites)]
+    return sites
 
 
 PEER_ENDED_CODE = "peer_ended"

@@ -9,10 +9,12 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_version_at_least
 from capabilities.statement_columns import StatedEvent
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
 from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
+from node.peers.rules.releases import find_release_refusal
 
 
 class Peer(Recorded):
@@ -212,6 +214,11 @@ class Peer(Recorded):
         A site refuses requests with unknown fields, so check this before sending a field that `release` introduced.
         """
         return is_version_at_least(self.version, release)
+
+    @property
+    def release_refusal(self) -> Refusal | None:
+        """The refusal of the site, if its last hello has named a release that is too old."""
+        return find_release_refusal(str(self), self.version)
 
     @property
     def pin(self) -> str:

@@ -43,6 +43,7 @@ from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import confirm_instance_ends, finalize_outcome
 from deployments.storage.volume.remote.selectors import MISSING
 from node.peers.exclusions import PEER_ENDED_CODE
+from node.peers.rules.releases import RELEASE_TOO_OLD
 from node.volume.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers.claims import claim_row, free_abandoned_claims
@@ -179,6 +180,10 @@ def _mark_part_ended(part: Part, now: datetime) -> None:
 
 def record_part_refusal(claimed: Part, message: DuePartMessage, refusal: Refusal, now: datetime) -> None:
     """Store that the site refused a message. If it does not know the job that it should end, the job has ended."""
+    if refusal.code == RELEASE_TOO_OLD:
+        # The site may still run the part, and reports it again after its upgrade.
+        record_part_unreachable(claimed, message, refusal.detail, now)
+        return
     if refusal.code in TRANSIENT_CODES and claimed.tries < NUMBERS.part_commit_tries_max * 5:
         record_part_unreachable(claimed, message, refusal.detail, now, transient=True)
         return

@@ -272,6 +272,7 @@ def _describe_clock(peer: Peer) -> str | None:
 def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
     """Accept the site that uses an invitation of this one; only the key in the link may call this."""
     token: Token = joining.accept_joining_site(call, request.record, request.token, request.proof)
+    joining.refuse_outdated_joiner(token.subject)
     return AcceptResponse(record=issue_own_address_record().document(), token=TokenList((token,)).document())
 
 

@@ -241,9 +241,15 @@ def build_peer_entry(
         "connected": bool(live),
         "topics": live["topics"] if live else [],
         "since": peer.since.isoformat(),
-        "last_error": peer.last_error if peer.state == "unreachable" else "",
+        "last_error": _describe_peer_error(peer),
         "clock_offset_ms": peer.clock_offset_ms,
     }
+
+
+def _describe_peer_error(peer: Peer) -> str:
+    if refusal := peer.release_refusal:
+        return refusal.detail
+    return peer.last_error if peer.state == "unreachable" else ""
 
 
 def _load_peer_names(peer_ids: Iterable[str]) -> dict[str, str]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -30,11 +31,12 @@ from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, subsumes, verify_token
 from node.models import Peer, PeerEvent
 from node.peers.rules.addresses import AddressRecord, RecordDocument, estimate_clock_offset_ns
-from node.peers.rules.delivery import Unreachable
+from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.endpoint import EndpointAddress, EndpointState
-from node.peers.services import outgoing
+from node.peers.services import outgoing, sending
 from node.peers.services.endpoint import read_endpoint_status, store_peer_endpoint
 from node.peers.services.peers import (
+    accept_peer_release,
     issue_own_address_record,
     record_clock_offset,
     record_peer_event,
@@ -43,7 +45,6 @@ from node.peers.services.peers import (
 )
 from node.peers.services.sending import Destination, PeerResponse, build_peer_destination, invoke_peer
 from node.statements.sites import SiteClockDiffers
-from node.volume.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)
@@ -85,12 +86,11 @@ def _is_renewal(token: Token, held: list[Token]) -> bool:
     )
 
 
-HELLO = "/public/hello"
+HELLO = sending.HELLO
 GREET, GREET_BACK = "workers.tasks.peers.greet", "workers.tasks.peers.greet_back"
 GREET_OTHERS = "workers.tasks.peers.greet_others"
 # A site that we greeted within the last two rounds needs no hello in return for its own.
 BACK_AFTER = timedelta(seconds=NUMBERS.peer_hello_s * 2)
-VERSION_MAX = 32
 MS = 1_000_000
 # Pages of revocations in one hello; a peer that still has more is asked again at the next one.
 PAGES_MAX = 50
@@ -110,7 +110,7 @@ class Greeting:
 
 
 def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
-    """Say hello to a known site. Raise RefusedThere or Unreachable, which the site's row records, too.
+    """Say hello to a known site. Raise Refusal if it does not answer, refuses, or runs a release that is too old.
 
     A hello that does not arrive is repeated soon: until one does, the site counts as unreachable.
     """
@@ -123,6 +123,11 @@ def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
         if failures < RETRIES_MAX and not error.lasting:
             pause_s = compute_backoff_s(failures, first_s=2.0)
             enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE, after_s=pause_s)
+        raise
+    except RefusedThere:
+        # An old release refuses the fields that it does not know, and does not say which release it is.
+        with suppress(RefusedThere, Unreachable):
+            sending.require_supported_release(peer)
         raise
     cache.delete(key)
     return greeting
@@ -154,7 +159,7 @@ def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
             clock = record_clock_offset(peer, offset_ns // MS)
             if payload.get("Record") is not None:
                 _store_address_record(payload["Record"], peer, offset_ns)
-        _store_version(peer, payload.get("Version"))
+        accept_peer_release(peer, payload.get("Version"))
         _store_endpoint(peer, payload.get("Endpoint"))
         added += store_hello_revocations(peer, payload)
         _synced_dids.add(peer.did)
@@ -209,20 +214,6 @@ def _store_endpoint(peer: Peer, reported: object) -> None:
         store_peer_endpoint(peer, EndpointAddress.parse(reported) if reported else None)
     except Refusal as error:
         logger.warning("the endpoint of %s is not used: %s", peer, error.detail)
-
-
-def _store_version(peer: Peer, reported: Any) -> None:
-    """Store the version that the other site runs."""
-    if (
-        isinstance(reported, str)
-        and reported != peer.version
-        and len(reported) <= VERSION_MAX
-        and reported.isprintable()
-    ):
-        Peer.objects.filter(pk=peer.pk).update(version=reported)
-        if peer.version:
-            enqueue_on_commit(COMPARE, peer.did, queue=NETWORK_QUEUE)
-        peer.version = reported
 
 
 def _store_address_record(document: Any, peer: Peer, offset_ns: int) -> None:
@@ -290,7 +281,7 @@ def handle_incoming_hello(
         record_peer_seen(peer)
         record_peer_event(peer, PeerEvent.Kind.GREETED)
         clock = record_clock_offset(peer, (remote_ns - now_ns) // MS)
-        _store_version(peer, remote_version)
+        accept_peer_release(peer, remote_version)
         _store_endpoint(peer, endpoint)
         outgoing.flush_outgoing(peer)
         if was_unreachable or peer.greeted_at is None or timezone.now() - peer.greeted_at > BACK_AFTER:

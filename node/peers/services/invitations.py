@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -59,7 +60,12 @@ from node.peers.services.peers import (
     require_own_addresses,
     upsert_peer,
 )
-from node.peers.services.sending import Destination, extract_verified_reply, send_with_retries
+from node.peers.services.sending import (
+    Destination,
+    extract_verified_reply,
+    require_supported_release,
+    send_with_retries,
+)
 from node.statements.sites import (
     AgreementEnded,
     InvitationWithdrawn,
@@ -318,6 +324,15 @@ def accept_joining_site(call: Call, record_document: Any, token_document: Any, p
         )
         hello.schedule_hellos_to_others(peer)
     return issued_token
+
+
+def refuse_outdated_joiner(did: str) -> None:
+    """Refuse a site that has just joined if its release is too old, which its request does not say.
+
+    It stays known, so that the owner here sees the reason, too. After its upgrade, it can use the same link again.
+    """
+    with suppress(RefusedThere, Unreachable):  # it may be behind a router; then its first hello tells
+        require_supported_release(Peer.objects.get(did=did))
 
 
 def terminate_agreement(call: Call, peer: Peer) -> int:

@@ -44,9 +44,12 @@ from node.statements.sites import (
     SiteShutDown,
     SiteUnblocked,
 )
+from node.volume.person_keys import COMPARE
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)
 TEXT_MAX = 500
+VERSION_MAX = 32
 
 
 def list_own_addresses() -> list[str]:
@@ -169,6 +172,19 @@ def record_peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = No
     if rtt_ms is not None:
         values["rtt_ms"] = rtt_ms
     _update_peer(peer, values)
+
+
+def accept_peer_release(peer: Peer, reported: object) -> None:
+    """Store the release that the site has named in a hello, and raise Refusal if it is too old."""
+    if not (isinstance(reported, str) and 0 < len(reported) <= VERSION_MAX and reported.isprintable()):
+        return
+    if reported != peer.version:
+        if peer.version:
+            enqueue_on_commit(COMPARE, peer.did, queue=NETWORK_QUEUE)
+        _update_peer(peer, {"version": reported})
+        clear_blocked_cache()
+    if refusal := peer.release_refusal:
+        raise refusal
 
 
 def record_response_origin(peer: Peer, data: ResponseBytes) -> None:

@@ -7,7 +7,7 @@ import json
 import random
 import time
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -20,6 +20,7 @@ from capabilities.rules.gojson import read_storable_int
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
+from capabilities.rules.version import get_release_version
 from node.actors.actor import get_local_actor
 from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope, Payload
@@ -28,7 +29,7 @@ from node.actors.rules.inboxes import parse_signed_reply
 from node.logger.rules.spans import TRACES, add_span_event, carried
 from node.models import Peer
 from node.outside import get_transport
-from node.peers.exclusions import require_agreement_not_ended, require_not_blocked
+from node.peers.exclusions import find_outdated_peer, require_agreement_not_ended, require_not_blocked
 from node.peers.rules.addresses import append_certificate_pin, validate_site_url
 from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
@@ -43,9 +44,16 @@ from node.peers.selectors.machines import find_site
 from node.peers.services.endpoint import is_endpoint_enabled
 from node.peers.services.host import is_p2p_host_up, wait_for_p2p_host
 from node.peers.services.parallel import run_concurrently
-from node.peers.services.peers import TEXT_MAX, record_peer_failure, record_peer_seen, record_response_origin
+from node.peers.services.peers import (
+    TEXT_MAX,
+    accept_peer_release,
+    record_peer_failure,
+    record_peer_seen,
+    record_response_origin,
+)
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
+HELLO = "/public/hello"
 MS = 1_000_000
 EXPIRED = ("message_expired", "invalid_message")
 # A smaller difference does not prove that the clocks are wrong, because an expired message was also on its way.
@@ -273,6 +281,34 @@ def ask_many(
         yield peer_request, outcome
 
 
+def require_supported_release(peer: Peer) -> None:
+    """Ask a site which release it runs now. Raise Refusal if that is too old, or if the site cannot be asked."""
+    # Every release knows these fields.
+    payload = {"Time": time.time_ns(), "Version": get_release_version()}
+    response = invoke_peer(
+        build_peer_destination(peer), HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, rounds=1
+    )
+    accept_peer_release(peer, response.payload.get("Version") if isinstance(response.payload, dict) else None)
+
+
+def refuse_outdated_sender(did: str, behavior: str) -> None:
+    """Refuse a message from a site whose release is too old. A hello names the release itself.
+
+    The stored release is only a reason to ask, because the site may have been upgraded since its last hello.
+    """
+    if behavior != HELLO and (peer := find_outdated_peer(did)):
+        with suppress(Refusal):  # a site that cannot be asked is judged by its own hellos
+            require_supported_release(peer)
+        if refusal := peer.release_refusal:
+            raise refusal
+
+
+def _refuse_outdated_receiver(peer: Peer | None, behavior: str) -> None:
+    # Asking a site that is down would delay the questions to all others.
+    if behavior != HELLO and peer and peer.release_refusal and peer.state != "unreachable":
+        require_supported_release(peer)
+
+
 def build_no_response_error(to: Destination, timeout_s: float) -> Unreachable:
     """Return the refusal for a site whose answer has not come in time."""
     return Unreachable("answer", f"{to.name} did not answer within {timeout_s:.0f} s")
@@ -285,6 +321,7 @@ def _compose_request(
         raise Refusal(
             "own_site", "this is the site itself", status=409, hint="invoke it without a destination"
         )
+    _refuse_outdated_receiver(to.peer, behavior)
     return get_local_actor().compose(
         to.handle, behavior, payload, reply=True, timeout_s=timeout_s, ahead_ns=ahead_ns
     )

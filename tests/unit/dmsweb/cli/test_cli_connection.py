@@ -125,16 +125,6 @@ def test_join_says_that_a_link_is_cut_off(dms):
 
 
 @pytest.mark.parametrize(
-    ("own_address", "expected"),
-    [("http://127.0.0.1:8765", ["only a site of release 0.6"]), ("https://lab.example.org", [])],
-)
-def test_invitation_warns_if_earlier_releases_cannot_use_it(dms, monkeypatch, own_address, expected):
-    monkeypatch.setenv("DMS_ADVERTISE", own_address)
-    response = json.loads(dms("machines invite --pool --connect anywhere --json"))
-    assert [warning[:26] for warning in response.get("Warnings") or ()] == expected
-
-
-@pytest.mark.parametrize(
     ("keys", "option", "is_offered"), [("\n", "", True), ("n\n", "", False), ("", "--yes", False)]
 )
 def test_inviter_without_an_offer_is_asked_to_lend(dms, type_at_terminal, keys, option, is_offered):

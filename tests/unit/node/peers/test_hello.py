@@ -16,7 +16,6 @@ from capabilities.anchor.contexts import add_anchors
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import get_release_version
 from capabilities.token.revocations import accept_revocations, list_revocations_since
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation, issue_token
 from node.actors import invocation
@@ -100,23 +99,6 @@ def test_greeting_a_peer_measures_its_clock_and_pulls_revocations(here, there):
     assert abs(peer.clock_offset_ms) < 5_000
     hello.greet_peer(peer)
     assert there.seen[-1].payload()["Since"] == 7
-
-
-def test_both_sides_of_a_hello_learn_which_release_the_other_runs(here, there):
-    peer = known(there)
-    assert not peer.has_min_release("0.1.0")
-    there.answer = lambda envelope: said(there) | {"Version": "0.2.0"}
-    hello.greet_peer(peer)
-    assert there.seen[-1].payload()["Version"] == get_release_version()
-    peer.refresh_from_db()
-    assert (peer.version, peer.has_min_release("0.2.0"), peer.has_min_release("0.2.1")) == (
-        "0.2.0",
-        True,
-        False,
-    )
-    assert greeting_from(here, there, Version="0.1.0")["Version"] == get_release_version()
-    peer.refresh_from_db()
-    assert not peer.has_min_release("0.2.0")
 
 
 def test_pages_of_revocations_are_pulled_until_there_are_no_more(here, there):

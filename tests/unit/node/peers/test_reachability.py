@@ -125,6 +125,7 @@ def test_callbacks_are_limited_and_only_for_known_sites(here, there):
     with pytest.raises(Refusal, match="only a site that this one knows"):
         invoke(here.root, reachability.CALLBACK)
     accept_invitation(here, create_invitation(here), there)
+    there.seen.clear()
     outcomes = [get_problem_code(request_callback(here, there)) for _ in range(5)]
     assert outcomes == ["", "", "", "", "rate_limit_exceeded"]
     assert len(there.seen) == 4
