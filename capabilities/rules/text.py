@@ -1,25 +1,39 @@
-"""Text as people's programs save it: with a byte order mark, as UTF-16, or with the line ends of another system."""
+"""Turns the bytes of a text file into text.
+
+A code page such as Windows-1252 is never guessed: in a short file, a guess often changes a letter, perhaps of a
+password. The installer of a job imports this module, so it needs only the standard library of Python 3.8.
+"""
 
 from __future__ import annotations
 
-import re
-from typing import Final
+import io
+import json
 
-# Windows programs save text as UTF-16, and say so with a byte order mark.
-_BYTE_ORDER_MARKS: Final = (
-    (b"\xff\xfe\x00\x00", "utf-32"),
-    (b"\x00\x00\xfe\xff", "utf-32"),
-    (b"\xff\xfe", "utf-16"),
-    (b"\xfe\xff", "utf-16"),
-)
-_LINE_END: Final = re.compile(r"\r\n?")
+
+class UndecodableTextError(ValueError):
+    """A file is not valid in its encoding. `line` and `column` count from 1."""
+
+    hint = "save the file as UTF-8"
+
+    def __init__(self, error: UnicodeDecodeError) -> None:
+        super().__init__(f"byte 0x{error.object[error.start]:02x} is not {error.encoding.upper()}")
+        before = error.object[: error.start].decode(error.encoding)
+        self.line = before.count("\n") + 1
+        self.column = len(before) - before.rfind("\n")
 
 
 def detect_encoding(data: bytes) -> str:
-    """Return the encoding that the bytes mark, else UTF-8."""
-    return next((name for start, name in _BYTE_ORDER_MARKS if data.startswith(start)), "utf-8")
+    """Return UTF-16 or UTF-32 if a byte order mark or the null bytes of the first letter show it, else UTF-8."""
+    return json.detect_encoding(data)
 
 
-def decode_text_file(data: bytes) -> str:
-    """Return the text of a file without its mark, and with a line feed for each line end. Raise UnicodeDecodeError."""
-    return _LINE_END.sub("\n", data.decode(detect_encoding(data)).removeprefix("\ufeff"))
+def decode_text_file(data: bytes, *, errors: str = "strict", keeps_line_ends: bool = False) -> str:
+    """Return the text without its byte order mark, and with a line feed for each line end.
+
+    Raises UndecodableTextError, unless `errors` names another of Python's error handlers.
+    """
+    newline = "" if keeps_line_ends else None
+    try:
+        return io.StringIO(data.decode(detect_encoding(data), errors), newline).read()
+    except UnicodeDecodeError as error:
+        raise UndecodableTextError(error) from None

@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Final, Protocol
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.text import detect_encoding
+from capabilities.rules.text import decode_text_file, detect_encoding
 from deployments.spec.formats.entries import FOLDER, BundleEntry, decode_file_name
 
 DMSIGNORE, DOCKERIGNORE = ".dmsignore", ".dockerignore"
@@ -133,8 +133,8 @@ def recode_as_utf8(content: bytes) -> bytes:
 
     Bytes of an unknown encoding stay as they are, because a file's name may have them, too.
     """
-    if (encoding := detect_encoding(content)) != "utf-8":
-        content = content.decode(encoding, errors="replace").encode()
+    if not detect_encoding(content).startswith("utf-8"):
+        content = decode_text_file(content, errors="replace").encode()
     # Null bytes are left by UTF-16 without a mark, which `>>` in PowerShell appends even to a file in UTF-8.
     # Ctrl-Z ends the files of old Windows tools.
     content = content.replace("\ufeff".encode(), b"").translate(None, b"\0\x1a")

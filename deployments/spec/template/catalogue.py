@@ -12,6 +12,7 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
+from capabilities.rules.text import UndecodableTextError, decode_text_file
 from deployments.spec.template.categories import OTHER, find_category
 from deployments.spec.template.compose.form import build_compose_template
 from deployments.spec.template.compose.header import TemplateHeader, parse_template_header, strip_unprintable
@@ -120,7 +121,11 @@ def write_catalogue(source: Path, commit: str, paths: Iterable[str], read: Reade
     problems, ignored = [], []
     for path in paths:
         stem, content = posixpath.splitext(posixpath.basename(path))[0], read(path)
-        text = (content or b"").decode("utf-8-sig", "replace")
+        try:
+            text = decode_text_file(content or b"", keeps_line_ends=True)
+        except UndecodableTextError as error:
+            problems.append(f"{strip_unprintable(stem)}: line {error.line}: {error}; {error.hint}")
+            continue
         head = parse_template_header(text)
         if content is None:
             problems.append(f"{strip_unprintable(stem)}: the file is larger than {SIZE_MAX >> 20} MiB")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.text import decode_text_file
 from deployments.spec.template import catalogue
 from deployments.spec.template.catalogue import SIZE_MAX, TemplateCard
 from deployments.spec.template.compose.form import build_compose_outline, build_compose_template
@@ -134,7 +135,7 @@ def _iter_compose_templates(folder: Path) -> Iterator[Template]:
         if file.suffix not in catalogue.ENDINGS or file.with_suffix(FORM_SUFFIX).exists():
             continue
         try:
-            text = file.read_text(encoding="utf-8-sig")
+            text = decode_text_file(file.read_bytes())
         except (OSError, ValueError) as error:
             logger.warning("the template %s is left out: %s", file, error)
             continue

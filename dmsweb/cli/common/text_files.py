@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.text import decode_text_file, detect_encoding
+from capabilities.rules.text import UndecodableTextError, decode_text_file
 
 MAX_BYTES: Final = 16 << 20
 TEXT_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
@@ -25,11 +25,8 @@ def read_text(name: str | Path, *, max_bytes: int = MAX_BYTES, hint: str = "") -
         raise _build_unreadable_refusal(name, f"it has more than {max_bytes >> 10} KiB", hint)
     try:
         return decode_text_file(data)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise _build_unreadable_refusal(
-            name, f"line {line} is not {detect_encoding(data).upper()}", "save it as UTF-8"
-        ) from None
+    except UndecodableTextError as error:
+        raise _build_unreadable_refusal(name, f"line {error.line}: {error}", error.hint) from None
 
 
 def _build_unreadable_refusal(name: str | Path, reason: str, hint: str) -> Refusal:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.text import decode_text_file
 from deployments.spec.python.dependencies import (
     Dependencies,
     Tool,
@@ -28,7 +29,7 @@ from deployments.spec.python.images import VERSION_FILE, choose_python_image
 # People keep all kinds of things in these folders of their home.
 PERSONAL_FOLDERS: Final = ("Desktop", "Documents", "Downloads")
 # A lock file is only tested for its existence, and a script's block stands at its top.
-READ_MAX_CHARACTERS: Final = 1 << 20
+READ_MAX_BYTES: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,8 +64,8 @@ class Project:
 def read_text(folder: Path, name: str) -> str:
     """Return the text of a file; empty if there is none. Raises Refusal if it cannot be read."""
     try:
-        with (folder / name).open(encoding="utf-8-sig", errors="replace") as file:
-            return file.read(READ_MAX_CHARACTERS) or "\n"
+        with (folder / name).open("rb") as file:
+            return decode_text_file(file.read(READ_MAX_BYTES), errors="replace") or "\n"
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError, ValueError):
         return ""
     except OSError as error:

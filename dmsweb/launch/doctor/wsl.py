@@ -7,6 +7,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
+from capabilities.rules.text import decode_text_file
 from dmsweb.home import Home
 from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.doctor.setups import ROOT, has_systemd, read_text
@@ -67,8 +68,7 @@ def _check_idle_timeout(root: Path) -> CheckResult | None:
 def _disables_idle_timeout(wslconfig: Path) -> bool:
     settings = configparser.ConfigParser(strict=False, interpolation=None, inline_comment_prefixes=("#",))
     with suppress(OSError, ValueError, configparser.Error):
-        # Editors on Windows may begin a file with a byte order mark.
-        settings.read_string(wslconfig.read_text(encoding="utf-8-sig", errors="replace"))
+        settings.read_string(decode_text_file(wslconfig.read_bytes(), errors="replace"))
         return settings.getint("general", "instanceIdleTimeout", fallback=0) < 0
     return False
 

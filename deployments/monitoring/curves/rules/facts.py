@@ -102,6 +102,10 @@ def _describe_series(series: Series) -> str:
 def _describe_omissions(summaries: Mapping[MetricsFile, FileSummary]) -> Iterator[str]:
     for file, summary in summaries.items():
         name = clean_curve_name(file.name)
+        if summary.wide_encoding:
+            yield f"{name} is not read, because it is in {summary.wide_encoding}. Write it as UTF-8."
+        if summary.has_invalid_utf8:
+            yield f"{name} is in a code page such as Windows-1252, so some letters are missing. Write it as UTF-8."
         if summary.unreadable_lines and not (summary.is_json or summary.csv.header):
             yield f"{name} has no header. Its first line should name the columns, such as step,loss."
         elif count := summary.unreadable_lines:

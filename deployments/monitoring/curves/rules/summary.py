@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
+import codecs
 import copy
 import zlib
 from dataclasses import dataclass, field
 from typing import Final
 
+from capabilities.rules.text import detect_encoding
 from deployments.monitoring.curves.rules.columns import (
     AXES,
     Axis,
     ColumnRoles,
     assign_column_roles,
     clean_curve_name,
-)
-from deployments.monitoring.curves.rules.lines import (
-    Encoding,
-    decode_lines,
-    detect_encoding,
-    measure_whole_lines,
 )
 from deployments.monitoring.curves.rules.records import (
     CsvParser,
@@ -62,7 +58,9 @@ class FileSummary:
     """The content of a file's first `offset` bytes, in bounded space."""
 
     is_json: bool
-    encoding: Encoding = "utf-8"
+    # UTF-16 or UTF-32, in which case nothing is read.
+    wide_encoding: str = ""
+    has_invalid_utf8: bool = False
     offset: int = 0
     overlap_checksum: int | None = None
     # The bytes up to the next line break are the rest of a line that is left out.
@@ -93,29 +91,34 @@ class FileSummary:
         """Add the whole lines of a block that was read at `read_from`."""
         start = self.read_from
         new_bytes = block[self.offset - start :]
-        if not self.offset:
-            self.encoding = detect_encoding(new_bytes)
-        length = measure_whole_lines(new_bytes, self.encoding)
-        lines = decode_lines(new_bytes[:length], self.encoding)
-        if lines and self.is_inside_line:
-            lines, self.is_inside_line = lines[1:], False
-        for line in lines:
-            self.add_line(line)
-        if len(new_bytes) - length > LINE_MAX_BYTES:
-            self.unreadable_lines += not self.is_inside_line
-            self.is_inside_line = True
-            length = _round_to_characters(len(new_bytes))
-        self.last_line = (
-            "" if self.is_inside_line else "".join(decode_lines(new_bytes[length:], self.encoding))
-        )
-        self.offset += length
+        # A power cut can leave zeros in a file, which say nothing about its encoding.
+        if not self.offset and any(new_bytes[:4]):
+            encoding = detect_encoding(new_bytes).upper()
+            self.wide_encoding = "" if encoding.startswith("UTF-8") else encoding
+        self.offset += len(new_bytes) if self.wide_encoding else self._add_whole_lines(new_bytes)
         self.overlap_checksum = zlib.crc32(block[self.read_from - start : self.offset - start])
         for series in self.series.values():
             series.compact()
 
+    def _add_whole_lines(self, new_bytes: bytes) -> int:
+        """Add the lines that have their line break, and return how many bytes need not be read again."""
+        length = max(new_bytes.rfind(b"\n"), new_bytes.rfind(b"\r")) + 1
+        lines = new_bytes[:length].splitlines()
+        if lines and self.is_inside_line:
+            lines, self.is_inside_line = lines[1:], False
+        for line in lines:
+            self.has_invalid_utf8 |= line.decode(errors="ignore").encode() != line
+            self.add_line(_decode_line(line))
+        if len(new_bytes) - length > LINE_MAX_BYTES:
+            self.unreadable_lines += not self.is_inside_line
+            self.is_inside_line = True
+            length = len(new_bytes)
+        self.last_line = "" if self.is_inside_line else _decode_line(new_bytes[length:])
+        return length
+
     def skip_bytes(self, count: int) -> None:
         """Leave out a part of the file."""
-        self.offset += _round_to_characters(count)
+        self.offset += count
         self.skipped_bytes += count
         self.is_inside_line, self.last_line, self.overlap_checksum = True, "", None
 
@@ -186,6 +189,6 @@ def _read_position(record: Record, column: str | None) -> float | None:
     return cell if cell is not None and abs(cell) <= POSITION_MAX else None
 
 
-def _round_to_characters(byte_count: int) -> int:
-    """Round down to a length that splits no code unit of UTF-16 or UTF-32."""
-    return byte_count - byte_count % 4
+def _decode_line(line: bytes) -> str:
+    """Return a line without byte order marks and zeros. Invalid bytes are escaped, so that names stay distinct."""
+    return line.replace(codecs.BOM_UTF8, b"").replace(b"\0", b"").decode(errors="backslashreplace")

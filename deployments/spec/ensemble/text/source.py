@@ -12,7 +12,7 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from capabilities.rules.text import detect_encoding
+from capabilities.rules.text import UndecodableTextError, decode_text_file
 from deployments.spec.ensemble.problems import ProblemReport, SourcePosition
 
 SPLIT_HINT = "use templates or anchors for what repeats, or split the ensemble"
@@ -63,9 +63,8 @@ def decode_source(
     if (bad := _CONTROL.search(text)) is not None:
         line = text.count("\n", 0, bad.start()) + 1
         mark = SourcePosition(line, bad.start() - text.rfind("\n", 0, bad.start()))
-        hint = "remove it, or escape it in quotes"
-        if bad[0] == "\0" and text.count("\0") * 3 > len(text):
-            hint = "the file looks like UTF-16 without its mark: save it as UTF-8"
+        # `>>` in PowerShell appends UTF-16, which has null bytes, even to a file in UTF-8.
+        hint = UndecodableTextError.hint if bad[0] == "\0" else "remove it, or escape it in quotes"
         report.error("", mark, f"the character U+{ord(bad[0]):04X} is not allowed", hint)
         return None
     if len(text) * 4 > max_bytes and len(text.encode("utf-8")) > max_bytes:
@@ -75,23 +74,8 @@ def decode_source(
 
 
 def _decode_bytes(source: bytes, report: ProblemReport) -> str | None:
-    encoding = detect_encoding(source)
     try:
-        return source.decode(encoding)
-    except UnicodeDecodeError as error:
-        if encoding != "utf-8":
-            report.error(
-                "",
-                SourcePosition(1, 1),
-                f"the file begins as {encoding.upper()} but is broken",
-                "save it as UTF-8",
-            )
-            return None
-        before = source[: error.start]
-        mark = SourcePosition(before.count(b"\n") + 1, error.start - before.rfind(b"\n"))
-        letter = bytes([source[error.start]]).decode("cp1252", "replace")
-        seen = f" ({letter} in Windows-1252)" if letter.isprintable() and letter != "\ufffd" else ""
-        report.error(
-            "", mark, f"byte 0x{source[error.start]:02x}{seen} is no UTF-8", "save the file as UTF-8"
-        )
+        return decode_text_file(source, keeps_line_ends=True)
+    except UndecodableTextError as error:
+        report.error("", SourcePosition(error.line, error.column), str(error), error.hint)
         return None

@@ -24,7 +24,11 @@ def test_text_file_decodes_the_same_in_any_encoding_and_line_ending(lines, end, 
 
 @pytest.mark.parametrize(
     ("data", "said"),
-    [(b"one\ntw\xf6", "line 2 is not UTF-8"), (b"x" * 2000, "more than 1 KiB"), (None, "No such file")],
+    [
+        (b"one\ntw\xf6", "line 2: byte 0xf6 is not UTF-8"),
+        (b"x" * 2000, "more than 1 KiB"),
+        (None, "No such file"),
+    ],
 )
 def test_a_file_that_cannot_be_read_is_refused_with_its_name_and_the_cause(tmp_path, data, said):
     if data:

@@ -16,6 +16,7 @@ from tests.support.examples import count_examples
 from tests.support.folders import write_files
 from tests.support.require import ROOT
 from workers.executors.docker.python.installer.gpu_builds import choose_torch_variables, describe_unused_gpu
+from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import Order, Report, Step
 from workers.executors.docker.python.installer.resolution import Resolution, parse_requirements
 from workers.executors.docker.python.jobs import read_report
@@ -120,6 +121,18 @@ def test_node_reads_only_a_plain_valid_report(tmp_path: Path):
         None
     ] * 5
     assert read_report(tmp_path / "other", "valid") is None
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_requirements_from_powershell_keep_their_index_and_included_files(encoding, tmp_path):
+    (tmp_path / "requirements.txt").write_text("-i https://a.test/simple\r\n-r base.txt\r\n", encoding)
+
+    def read_project(included: str) -> Project:
+        (tmp_path / "base.txt").write_text(included, encoding)
+        return Project(Order("/cache", "report", str(tmp_path), dependencies="requirements.txt"))
+
+    assert read_project("six").list_index_options()[:2] == ["-i", "https://a.test/simple"]
+    assert read_project("six==1.16").digest != read_project("six==1.17").digest
 
 
 def test_installer_needs_only_its_own_files_and_python_3_8():

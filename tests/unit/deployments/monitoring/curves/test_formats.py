@@ -32,7 +32,8 @@ TABLES = {
     "full-width digits": TABLE.replace("2.5", "\uff12\uff0e\uff15"),
     "keras": TABLE.replace("2.5,", "2.5,NA"),
     "zeros after a power cut": TABLE.replace("1000", "\0" * 100 + "1000"),
-    **{name: TABLE.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252")},
+    "zeros at the beginning": "\0" * 100 + TABLE,
+    "byte order mark": TABLE.encode("utf-8-sig"),
 }
 
 
@@ -41,6 +42,23 @@ def test_each_form_of_a_table_gives_the_same_curves(folder, name):
     folder.write(TABLES[name])
     assert folder.load_points() == POINTS
     assert folder.load_metrics().notes == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_wide_encoding_gets_a_note_that_names_it(folder, encoding):
+    folder.write(TABLE.encode(encoding))
+    metrics = folder.load_metrics()
+    assert metrics.curves == [] and not metrics.is_reading
+    assert metrics.notes == [
+        f"out/metrics.csv is not read, because it is in {encoding.upper()}. Write it as UTF-8."
+    ]
+
+
+def test_code_page_keeps_its_numbers_and_gets_a_note(folder):
+    folder.write("step,é,è\n1,2,3\n".encode("cp1252"))
+    assert folder.load_points() == {r"\xe9": [(1, 2)], r"\xe8": [(1, 3)]}
+    (note,) = folder.load_metrics().notes
+    assert "Windows-1252" in note
 
 
 def test_json_lines_may_have_settings_nested_objects_and_several_axes(folder):

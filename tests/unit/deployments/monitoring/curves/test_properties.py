@@ -53,10 +53,10 @@ def summarize_while_growing(content: bytes, cuts: list[int], *, is_json: bool) -
     cuts=CUTS,
     delimiter=st.sampled_from([",", ";", "\t", "|", " ", None]),
     line_break=st.sampled_from(["\n", "\r\n", "\r"]),
-    encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]),
+    encoding=st.sampled_from(["utf-8", "utf-8-sig"]),
 )
 def test_growing_file_gives_the_values_of_the_latest_run(rows, cuts, delimiter, line_break, encoding):
-    # In UTF-16, these two characters have the bytes of a line break between them.
+    # A read may end inside one of these characters.
     name = "\u0a05\u0100\u0a05"
     if delimiter is None:
         lines = [json.dumps({"step": step, name: value}, ensure_ascii=False) for step, value in rows]
@@ -69,6 +69,7 @@ def test_growing_file_gives_the_values_of_the_latest_run(rows, cuts, delimiter, 
 
     assert summary.series[name].points == expected
     assert summary.unreadable_lines == summary.unreadable_values == 0
+    assert not summary.has_invalid_utf8
 
 
 @given(

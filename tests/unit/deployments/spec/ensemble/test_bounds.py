@@ -181,9 +181,9 @@ def test_own_keys_of_a_map_override_merge_keys():
     ("source", "message"),
     [
         (b"\xff\xfea\x00:\x00 \x00\x00\xd8", "UTF-16"),
-        (GOOD.encode("utf-16-le"), "U+0000"),
-        (b"a: \xff\n", "no UTF-8"),
-        ("a: caf\xe9\n".encode("cp1252"), "0xe9 (\xe9 in Windows-1252)"),
+        (b"a: 1\n" + "b: 2\n".encode("utf-16-le"), "U+0000"),
+        (b"a: \xff\n", "not UTF-8"),
+        ("a: caf\xe9\n".encode("cp1252"), "byte 0xe9 is not UTF-8"),
         (b"a: \x00\n", "U+0000"),
         ("a: \x1b[31m", "U+001B"),
         ("a: \ud800", "U+D800"),
@@ -206,7 +206,7 @@ def test_broken_sources_get_one_clear_error(source, message):
 
 def test_crlf_line_endings_and_editor_encodings_are_accepted():
     ours = parse_ensemble(GOOD).require_ensemble()
-    for encoding in ("utf-8-sig", "utf-16", "utf-32"):
+    for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-32"):
         assert parse_ensemble(GOOD.replace("\n", "\r\n").encode(encoding)).require_ensemble() == ours
 
 

@@ -138,7 +138,7 @@ def test_files_saved_on_windows_are_parsed_the_same(encoding: str) -> None:
     ("files", "place", "said"),
     [
         ({".env": "A=1\nB='2\n"}, (".env", 2), "not closed"),
-        ({".env": "A=1\nB=caf\xe9\n".encode("cp1252")}, (".env", 2), "é in Windows-1252"),
+        ({".env": "A=1\nB=caf\xe9\n".encode("cp1252")}, (".env", 2), "byte 0xe9 is not UTF-8"),
         ({"web.env": "a b=1\n"}, ("web.env", 1), "has a blank"),
         ({"more.yml": "services:\n  web:\n   image: [\n"}, ("more.yml", 4), "not YAML"),
     ],

@@ -11,6 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
+from capabilities.rules.text import decode_text_file
 from deployments.spec.python.poetry import list_poetry_requirements, normalize_name
 from deployments.spec.python.requirements import INCLUDE, read_requirement_files
 from deployments.spec.python.script_block import find_script_block
@@ -80,7 +81,7 @@ class Project:
     def read_text(self, name: str) -> str:
         """Return the content of a file in the project; empty if it does not exist."""
         path = self.folder / name
-        return path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
+        return decode_text_file(path.read_bytes(), errors="replace") if path.is_file() else ""
 
     def list_index_options(self) -> list[str]:
         """Return the options that lead to the project's indexes. uv's output lacks them, and their credentials."""
