@@ -10,14 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.variables import drop_variables
-from deployments.spec.ensemble.problems import ProblemReport
-from deployments.spec.ensemble.text.source import decode_source, read_source_file
 from deployments.spec.formats.compose_names import DOTENV
-from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
+from dmsweb.client.env_files import EnvFileError, read_env_file
 from dmsweb.client.errors import InvalidArgument, SiteRefusal
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
@@ -50,23 +47,18 @@ def read_secret_values(names: Iterable[str], project: Path | str | None) -> dict
 def _read_dotenv_value(path: Path, name: str) -> str:
     if not path.is_file():  # a folder of this name is a virtual environment
         return ""
-    report, unset = ProblemReport(), set[str]()
     try:
-        data = read_source_file(path, report, max_bytes=NUMBERS.ensemble_max_bytes)
-        text = None if data is None else decode_source(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
-        if text is None:
-            raise InvalidArgument(f"--secret {name}: {path}: {report.errors[0].message}")
-        value = read_dotenv(text, os.environ, unset).get(name, "")
+        variables, unset = read_env_file(path, os.environ, has_secrets=True)
         # In `pa$sword`, an unset variable would silently shorten the value. Those of other lines do no harm.
-        if value != read_dotenv(text, {**os.environ, **dict.fromkeys(unset - {name}, "?")}).get(name, ""):
-            raise InvalidArgument(
-                f"--secret {name}: its value in {path} has a $ that names no variable; put it in single quotes"
-            )
-    except OSError as error:
-        raise InvalidArgument(f"--secret {name}: {path}: {error.strerror}") from None
-    except DotenvSyntaxError as error:  # its text may quote a value
-        raise InvalidArgument(f"--secret {name}: line {error.line} of {path} is not NAME=VALUE") from None
-    return value
+        all_set = {**os.environ, **dict.fromkeys(unset - {name}, "?")}
+        with_all_set, _ = read_env_file(path, all_set, has_secrets=True)
+    except EnvFileError as error:
+        raise InvalidArgument(f"--secret {name}: {error}") from None
+    if variables.get(name, "") != with_all_set.get(name, ""):
+        raise InvalidArgument(
+            f"--secret {name}: its value in {path} has a $ that names no variable; put it in single quotes"
+        )
+    return variables.get(name, "")
 
 
 def add_secrets(session: SiteSession, task: SingleTask, values: Mapping[str, str]) -> SingleTask:

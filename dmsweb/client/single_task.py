@@ -10,12 +10,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
 from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT, OFFER
 from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
 from deployments.spec.ensemble.text.shorthand import (
@@ -23,10 +21,9 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_port_shorthand,
     parse_volume_shorthand,
 )
-from deployments.spec.ensemble.text.source import decode_source, read_source_file
 from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
-from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
 from deployments.spec.translate.project.interpolation import chain_variables
+from dmsweb.client.env_files import EnvFileError, read_env_file
 from dmsweb.client.files.repository import RepositoryUpload
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import upload_or_fetch_folder
@@ -213,22 +210,13 @@ def resolve_env_options(
     """
     from_files: dict[str, str] = {}
     for file in files:
-        report = ProblemReport()
         try:
-            data = read_source_file(Path(file), report, max_bytes=NUMBERS.ensemble_max_bytes)
-        except OSError as error:
-            raise ShorthandError(f"--env-file {file}: {error.strerror}") from None
-        text = None if data is None else decode_source(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
-        if text is None:
-            raise ShorthandError(f"--env-file {file}: {report.errors[0].message}")
-        missing: set[str] = set()
-        try:
-            from_files |= read_dotenv(text, chain_variables(environ, from_files), missing)
-        except DotenvSyntaxError as error:
-            hint = f"; {error.hint}" if error.hint else ""
-            raise ShorthandError(f"--env-file {file}: line {error.line}: {error}{hint}") from None
-        if missing:
-            raise ShorthandError(f"--env-file {file}: {', '.join(sorted(missing))} is not set")
+            variables, unset = read_env_file(Path(file), chain_variables(environ, from_files))
+        except EnvFileError as error:
+            raise ShorthandError(f"--env-file {error}") from None
+        if unset:
+            raise ShorthandError(f"--env-file {file}: {', '.join(sorted(unset))} is not set")
+        from_files |= variables
     entries = {name: _escape_secret_references(value) for name, value in from_files.items()}
     for text in assignments:
         name, equals, value = text.partition("=")

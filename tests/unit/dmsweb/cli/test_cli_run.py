@@ -72,6 +72,9 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
         file.write_text(text)
         with pytest.raises(ShorthandError, match=said):
             resolve_env_options(names, [str(file)], environ)
+    file.write_text("A=1\nPASSWORD=sésame\n", encoding="cp1252")
+    with pytest.raises(ShorthandError, match="line 2: byte 0xe9 is not UTF-8; save the file as UTF-8"):
+        resolve_env_options([], [str(file)], environ)
     with pytest.raises(ShorthandError, match="No such file"):
         resolve_env_options([], ["/nowhere"], {})
 
