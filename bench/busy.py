@@ -73,7 +73,7 @@ def run() -> list[Result]:
             try:
                 busy.append(_times(site, browser))
             finally:
-                site.cli("shutdown", key, "--wait")
+                site.cli("stop", key, "--wait")
     (page, start), (quiet_page, quiet_start) = (
         map(statistics.median, zip(*one, strict=True)) for one in (busy, quiet)
     )

@@ -43,8 +43,8 @@ NAME, PASSWORD = "grace", "correct horse battery"
 def run() -> list[Result]:
     """Measure one site: pages alone, then with attempts, again and again."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-login-") as folder, BenchSite(Path(folder)) as site:
-        site.cli("user", "add", NAME)
-        site.cli("user", "password", NAME, stdin=f"{PASSWORD}\n")
+        site.cli("people", "add", NAME)
+        site.cli("people", "password", NAME, stdin=f"{PASSWORD}\n")
         return asyncio.run(_measure(site))
 
 
@@ -110,7 +110,7 @@ def _results(
 
 
 async def _enter(viewer: httpx.AsyncClient, site: BenchSite) -> None:
-    link = urlsplit(site.cli("user", "login-link").split()[-1])
+    link = urlsplit(site.cli("people", "login-link").split()[-1])
     form = await viewer.get(link.path)
     answer = await viewer.post(link.path, data={"csrfmiddlewaretoken": csrf(form.text)})
     if answer.status_code not in {200, FOUND}:

@@ -97,7 +97,7 @@ def run() -> list[Result]:
             try:
                 measurements = _measure(site, folder, address[1])
             finally:
-                site.cli("shutdown", "bench", "--wait")
+                site.cli("stop", "bench", "--wait")
             return measurements + travel.measured(site, folder)
 
 

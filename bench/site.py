@@ -95,7 +95,7 @@ class BenchSite:
 
     def log_in(self, browser: httpx.Client) -> None:
         """Give a client the session of the administrator."""
-        link = json.loads(self.cli("user", "login-link", "--json"))["login_url"]
+        link = json.loads(self.cli("people", "login-link", "--json"))["login_url"]
         token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', browser.get(link).text)
         assert token
         browser.post(link, data={"csrfmiddlewaretoken": token[1]}, headers={"Referer": link})

@@ -1,4 +1,4 @@
-"""The two figures of `volume sync` from the bench `work`."""
+"""The two figures of `volumes sync` from the bench `work`."""
 
 from __future__ import annotations
 

@@ -66,9 +66,9 @@ def _store_upload(site: BenchSite, folder: Path) -> dict[str, str]:
 
 
 def _store_dataset(site: BenchSite, folder: Path) -> dict[str, str]:
-    site.cli("volume", "sync", str(folder), folder.name)
-    site.cli("volume", "publish", folder.name, "--lent-machines", "--wait")
-    site.cli("volume", "delete", folder.name)
+    site.cli("volumes", "sync", str(folder), folder.name)
+    site.cli("volumes", "publish", folder.name, "--lent-machines", "--wait")
+    site.cli("volumes", "delete", folder.name)
     return {"dataset": folder.name}
 
 

@@ -145,7 +145,7 @@ def _applied(site: BenchSite, folder: Path) -> Iterator[Project]:
         project.rest = partial(_rest, rows[0]["id"].partition("_")[0])
         yield project
     finally:
-        site.cli("shutdown", "bench", "--wait")
+        site.cli("stop", "bench", "--wait")
 
 
 def _failed_requests(site: BenchSite, project: Project) -> Result:

@@ -90,7 +90,7 @@ class Guests:
 
     def end(self) -> None:
         """Cut the power."""
-        self.site.cli("shutdown", "guest", "--wait")
+        self.site.cli("stop", "guest", "--wait")
 
     def bare(self) -> float:
         """Return the seconds from the start of QEMU to the guest's shell."""

@@ -1,4 +1,4 @@
-"""`scp` and `volume sync` beside OpenSSH's own server and rsync, all on the loopback.
+"""`scp` and `volumes sync` beside OpenSSH's own server and rsync, all on the loopback.
 
 The peers are OpenSSH 9.2 and rsync over it. A second sync, with 1 % of the files changed, reaches 961 MiB/s, and rsync
 1,782 MiB/s. The peak memory of the web process grows by 11 MiB during the bench.
@@ -84,7 +84,7 @@ def _scp(folder: Path, timed: Callable[..., float]) -> Result:
 
 def _sync(folder: Path, timed: Callable[..., float], dms: Path) -> list[Result]:
     files = [folder / "tree" / str(number % 100) / str(number) for number in range(FILES)]
-    ours = partial(timed, dms, "volume", "sync", folder / "tree", "tree")
+    ours = partial(timed, dms, "volumes", "sync", folder / "tree", "tree")
     floor = partial(
         timed, "rsync", "-a", "-e", f"ssh -F {folder}/config", folder / "tree", f"{FLOOR}:{folder}/synced"
     )
@@ -114,7 +114,7 @@ def _peak_mib() -> float:
 
 
 def sync_alone() -> list[Result]:
-    """Measure only `volume sync`, which needs no container."""
+    """Measure only `volumes sync`, which needs no container."""
     with (
         tempfile.TemporaryDirectory(prefix="dms-bench-work-") as name,
         BenchSite(Path(name, "home")) as site,

@@ -497,20 +497,6 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
                 return response
         raise MethodNotAllowed(request.method)
 
-    def check_permissions(self, request: Request) -> None:
-        """Take `OWNER/results` for a deployment of that name if there is one, as releases before 0.5 did."""
-        if self.action_map.get("get") == "results" and request.user.is_authenticated:
-            key = self.kwargs["pk"]
-            self.kwargs["pk"] = f"{key}/results"
-            if "\0" not in self.key and self._exists():
-                self.action_map = ROW_ACTIONS
-                self.action = ROW_ACTIONS.get(str(request.method).lower(), self.action)
-                for method, name in ROW_ACTIONS.items():
-                    setattr(self, method, getattr(self, name))
-            else:
-                self.kwargs["pk"] = key
-        super().check_permissions(request)
-
     def _exists(self) -> bool:
         with suppress(Refusal):
             return bool(self.get_object())

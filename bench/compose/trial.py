@@ -113,7 +113,7 @@ def tried(file: Path, *words: str, keep: bool = False) -> Outcome:
             outcome.status, outcome.reason = f"{outcome.status}, not up", "; ".join([outcome.reason, *states])
         outcome.ports = {text: answers(*place) for text, place in published(file).items()}
         if not keep:
-            dms("shutdown", answer["id"], "--wait")
+            dms("stop", answer["id"], "--wait")
             dms("delete", answer["id"])  # its containers would stay, and count as disk
     return outcome
 

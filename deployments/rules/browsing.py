@@ -20,7 +20,7 @@ Act = Literal["", FileWork, SshWork]
 # The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
 CopyWork = Literal["send", "receive"]
 COPYING: Final = frozenset(get_args(CopyWork))
-# The work at the volume's end of `volume sync`, which a person's computer leads. Its path is a folder of the volume.
+# The work at the volume's end of `volumes sync`, which a person's computer leads. Its path is a folder of the volume.
 SyncWork = Literal["upload", "download"]
 SYNCING: Final = frozenset(get_args(SyncWork))
 SYNC_SINCE: Final = "0.4.0"

@@ -25,9 +25,7 @@ This page lists every command of `./dms` with its options. `./dms COMMAND -h` pr
 
 If the name of a command is unambiguous, as `rollback` is, the command also works without its noun. The following
 options work with every command, before or after its name:"""
-ALIASES_ABOUT = (
-    "These aliases come from Docker and from earlier releases. Each keeps its own options, which `-h` lists."
-)
+ALIASES_ABOUT = "These aliases come from Docker. Each keeps its own options, which `-h` lists."
 
 
 def commands_page() -> str:

@@ -98,7 +98,7 @@ def find_server_import(module: str) -> str:
 def list_entry_modules() -> list[str]:
     """Return the modules of the Python API and of all commands that work without the server."""
     targets = [target for name, target in COMMANDS.items() if name not in SERVER_COMMANDS]
-    targets += [noun.listing for noun in NOUNS.values() if noun.listing]
+    targets += [target for noun in NOUNS.values() for target in (noun.own, noun.listing) if target]
     commands = {f"dmsweb.cli.{target.partition(':')[0]}" for target in targets}
     api = {f"dmsweb.client.{file.stem}" for file in (PACKAGE_FOLDER / "client").glob("[a-z]*.py")}
     return sorted({"dmsweb.__main__", "dmsweb.cli.main", *commands, *api})

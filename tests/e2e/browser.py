@@ -102,7 +102,7 @@ def open_window(
 
 def log_in(window: Visitor) -> str:
     """Log in with a one-time link; return the cookies for further windows."""
-    link = window.site.json("user", "login-link")["login_url"]
+    link = window.site.json("people", "login-link")["login_url"]
     window.page.goto(link)
     window.page.get_by_role("button", name="Log in").click()
     window.page.wait_for_selector(".avatar-button")

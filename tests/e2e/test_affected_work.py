@@ -46,7 +46,7 @@ def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
 
     code, screen = on_terminal("offboard", "n")
     assert code == 1 and WARNING in screen and site.ask("/dms/node/onboarding/status")["onboarded"]
-    assert WARNING in site.cli("user", "quota", "admin", "--cores", "0.1").stderr
+    assert WARNING in site.cli("people", "quota", "admin", "--cores", "0.1").stderr
     code, screen = on_terminal("drain --yes", "n")
     assert code == 0 and WARNING in screen and "Continue?" not in screen
     code, screen = on_terminal("offboard", "y")

@@ -40,7 +40,7 @@ def test_a_secret_is_created_found_and_deleted_with_the_forms(window: Visitor) -
     expect(answer).to_contain_text('"PUT"')
     send(page, "Delete")
     expect(answer).to_contain_text("204 No Content")
-    assert "FROM_THE_API" not in window.site.cli("secret", "list").stdout
+    assert "FROM_THE_API" not in window.site.cli("secrets", "list").stdout
     # The browser reports the status of the refusal.
     assert [one for one in window.complaints if "422" not in one] == []
     window.complaints.clear()

@@ -252,7 +252,7 @@ def test_postgresql_site_is_backed_up_and_restored_through_a_pipe(tmp_path: Path
     require("docker")
     with run_postgres() as url, running_site({"DATABASE_URL": url}) as site:
         did = site.json("status")["did"]
-        site.cli("user", "add", "kim")
+        site.cli("people", "add", "kim")
         # A deployment and its version refer to each other, so neither table can be restored first.
         onboard_when_free(site)
         ended = deploy(site, make_ensemble("sleep 600"))
@@ -260,13 +260,13 @@ def test_postgresql_site_is_backed_up_and_restored_through_a_pipe(tmp_path: Path
         source = site.json("show", ended)["source"]
         file = tmp_path / "site.dmsbackup"
         site.cli("backup", str(file))
-        site.cli("user", "add", "late")
+        site.cli("people", "add", "late")
         lose(site)
         assert site.json("restore", str(file), check=False)["title"] == "home in use"
         site.cli("restore", str(file), "--force")
         site.up()
         assert site.json("status")["did"] == did
-        assert {one["name"] for one in site.json("user", "list")["items"]} == {"admin", "kim"}
+        assert {one["name"] for one in site.json("people", "list")["items"]} == {"admin", "kim"}
         assert site.json("show", ended)["source"] == source != ""
 
 

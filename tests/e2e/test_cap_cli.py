@@ -89,10 +89,10 @@ def test_check_answers_allowed_or_denied_with_the_command_to_grant(
     assert cap(site, "revoke", link["key"])["revoked"] is True
     assert "not found" in cap(site, "revoke", link["key"] + "0", code=1)["title"]
     assert "no token" in cap(site, "check", "--who", who, "--can", ASKED, code=1)["Why"]
-    written = site.cli("audit", "export", "--path", "/dms/cap").stdout.splitlines()
+    written = site.cli("activity", "export", "--path", "/dms/cap").stdout.splitlines()
     paths = [json.loads(line)["path"] for line in written]
     assert {"/dms/cap/grant", "/dms/cap/root/anchor", "/dms/cap/root/remove", "/dms/cap/revoke"} <= set(paths)
-    verdict = site.json("audit", "verify")
+    verdict = site.json("activity", "verify")
     assert verdict["verified"]
     assert verdict["entries"] >= len(written)
 
@@ -131,7 +131,7 @@ def test_contexts_are_saved_and_loaded_and_bad_input_is_refused(site: Site, cont
         assert site.cli("cap", *words, check=False).returncode == 2, words
     for text in ("{", "/nowhere"):
         assert site.cli("cap", "inspect", text, check=False).returncode == 1, text
-    assert "INFO" not in site.cli("user", "invite", "--role", "viewer").stderr
+    assert "INFO" not in site.cli("people", "invite", "--role", "viewer").stderr
     assert site.cli("key", "delete", "unit-key", "--yes").returncode == 0
     assert (
         "key not found" in site.cli("cap", "grant", "-c", "unit", contexts["me"], "/dms", check=False).stderr

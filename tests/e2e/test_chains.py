@@ -115,8 +115,8 @@ def test_job_that_can_never_start_is_refused_immediately(site, service, options,
 
 
 def test_access_to_results_is_checked_when_they_are_copied(site):
-    site.cli("user", "add", "eve", "--role", "deployer")
-    login = ("--url", site.url, "--token", site.json("user", "token", "eve")["token"])
+    site.cli("people", "add", "eve", "--role", "deployer")
+    login = ("--url", site.url, "--token", site.json("people", "token", "eve")["token"])
     first = gated(site, "shared")
     site.cli("share", first, "eve")
     asks = ("--after", f"{first}:/in", *login)

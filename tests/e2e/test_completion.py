@@ -29,7 +29,7 @@ def completed(home: Path, *words: str) -> list[str]:
 
 
 def test_bash_completes_verbs_options_and_names(site: Site, tmp_path: Path) -> None:
-    assert completed(site.home, "shut") == ["shutdown"]
+    assert completed(site.home, "rollb") == ["rollback"]
     assert completed(site.home, "deploy", "--wa") == ["--wait"]
     site.cli("deploy", "-f", str(ROOT / "examples" / "hello-process.yaml"), "--name", "greeting", "--wait")
     assert completed(site.home, "logs", "gree") == ["greeting"]

@@ -76,7 +76,7 @@ def test_shop_example_is_translated_deployed_and_serves_requests(onboarded: Site
             what="the worker's first line",
         )
     finally:
-        onboarded.cli("shutdown", answer["id"], "--wait", check=False)
+        onboarded.cli("stop", answer["id"], "--wait", check=False)
 
 
 def test_completed_service_is_not_restarted_and_port_binds_the_given_address(
@@ -101,7 +101,7 @@ def test_completed_service_is_not_restarted_and_port_binds_the_given_address(
         assert (shown["status"], seed["attempt"]) == ("Running", 1)
         assert read_log(onboarded, shown, "seed").strip() == "1"
     finally:
-        onboarded.cli("shutdown", answer["id"], "--wait", check=False)
+        onboarded.cli("stop", answer["id"], "--wait", check=False)
 
 
 BESIDE = """
@@ -187,7 +187,7 @@ def test_folders_upload_in_chunks_and_changes_made_by_the_service_are_kept(
         key = json.loads(done.stdout)["id"]
         shown, files = onboarded.json("show", key), f"{first}\n{digest}  /www/ë\në\n"
         wait_for(lambda: read_log(onboarded, shown, "web") == files, what="the files")
-        onboarded.cli("shutdown", key, "--wait")
+        onboarded.cli("stop", key, "--wait")
         return done.stderr
 
     assert "begins with its files" in run("first\nold")
@@ -241,7 +241,7 @@ def test_an_image_is_built_where_it_runs_and_its_log_shows_that(
     with ThreadPoolExecutor(1) as threads:
         followed = threads.submit(onboarded.cli, "logs", key, name, "--follow", check=False)
         began = time.monotonic()
-        onboarded.cli("shutdown", key, "--wait")
+        onboarded.cli("stop", key, "--wait")
         assert time.monotonic() - began < 30  # the command takes 100 s
         assert "step 4 of 4: RUN echo begun" in followed.result().stdout
     key = deployed(0, "--wait")
@@ -311,4 +311,4 @@ def test_ports_and_health_checks_behave_as_with_compose(onboarded: Site, tmp_pat
             "healthy",
         )
     finally:
-        onboarded.cli("shutdown", answer["id"], "--wait", check=False)
+        onboarded.cli("stop", answer["id"], "--wait", check=False)

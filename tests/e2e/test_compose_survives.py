@@ -120,13 +120,13 @@ def test_database_rows_survive_restarts_a_full_machine_and_redeployment(
     engine.end(signal.SIGKILL)
     engine.start()
     all_have(3)
-    site.cli("shutdown", "rest", "--wait")
+    site.cli("stop", "rest", "--wait")
 
     second = site.cli("deploy", "-f", str(projects["wordpress"]), "--name", "wordpress", check=False)
     assert second.returncode and "writes to the same volume" in second.stderr
 
     for name, file in projects.items():
-        site.cli("shutdown", name, "--wait", timeout_s=WAIT_S)
+        site.cli("stop", name, "--wait", timeout_s=WAIT_S)
         file.write_text(file.read_text().replace("restart: always", "restart: unless-stopped"))
         deploy(name)
     all_have(4)

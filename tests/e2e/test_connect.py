@@ -91,7 +91,7 @@ class Shop:
 @pytest.fixture
 def shop(bed: Bed, tmp_path: Path) -> Iterator[Shop]:
     yield Shop(bed.sites[0], tmp_path / "shop.json")
-    bed.sites[0].cli("shutdown", "shop", "--wait")
+    bed.sites[0].cli("stop", "shop", "--wait")
     wait_for(lambda: not any(map(routers, bed.sites)), what="the end of the routers", timeout_s=WAIT_S)
 
 
@@ -192,7 +192,7 @@ def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
         open_window(browser, one) as window,
     ):
         page, sent = window.page, []
-        page.goto(one.json("user", "login-link")["login_url"].replace(one.url, url))
+        page.goto(one.json("people", "login-link")["login_url"].replace(one.url, url))
         page.get_by_role("button", name="Log in").click()
         page.wait_for_selector(".avatar-button")
         page.goto(f"{url}/deployments/shop/")

@@ -145,8 +145,8 @@ def test_both_statements_match_real_runtimes_after_an_update_a_kill_and_an_outag
     expect(page.locator("h1")).to_contain_text("Unpaid", timeout=120_000)
     looked_at(owner)
     number = page.url.split("/")[-2]
-    wait_for(lambda: here.json("statement", "show", number)["State"] == "unpaid", what="the second signature")
-    ours, theirs = (site.cli("statement", "show", number, "--signed").stdout for site in bed.sites)
+    wait_for(lambda: here.json("costs", "show", number)["State"] == "unpaid", what="the second signature")
+    ours, theirs = (site.cli("costs", "show", number, "--signed").stdout for site in bed.sites)
     assert ours == theirs
     body = json.loads(ours)["statement"]
     (line,), (total,) = body["lines"], body["totals"]
@@ -154,14 +154,10 @@ def test_both_statements_match_real_runtimes_after_an_update_a_kill_and_an_outag
     # Each instance counts in whole seconds, so it is less than one off.
     by_the_engine = Decimal(sum(one.until - one.since for one in runs)) / 10**9 * A_SECOND
     assert abs(Decimal(total["amount"]) - by_the_engine) <= len(runs) * A_SECOND, (total, by_the_engine)
-    (given,), (taken,) = (
-        site.json("statement", "month", body["start"][:7])["Sites"] for site in (there, here)
-    )
+    (given,), (taken,) = (site.json("costs", "month", body["start"][:7])["Sites"] for site in (there, here))
     assert given["Given"]["Amounts"] == taken["Taken"]["Amounts"] == [total]
     (file := tmp_path / "statement.json").write_text(ours)
-    assert (
-        "both sites have signed" in here.cli("statement", "verify", str(file), "--home", str(tmp_path)).stdout
-    )
+    assert "both sites have signed" in here.cli("costs", "verify", str(file), "--home", str(tmp_path)).stdout
 
     paying = lab.open(f"/costs/statements/{number}/")
     paying.get_by_role("button", name="Mark as paid").click()

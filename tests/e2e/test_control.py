@@ -148,9 +148,9 @@ def test_queued_deployment_fails_at_its_queue_time_limit(live: Site) -> None:
 
 
 def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_path: Path) -> None:
-    live.cli("user", "add", "ann")
-    token = live.json("user", "token", "ann")["token"]
-    assert live.json("user", "quota", "ann", "--cores", "0.5")["Limits"]["cpu_centicores"] == 50
+    live.cli("people", "add", "ann")
+    token = live.json("people", "token", "ann")["token"]
+    assert live.json("people", "quota", "ann", "--cores", "0.5")["Limits"]["cpu_centicores"] == 50
     within = live.json("deploy", "-f", file(tmp_path, 0.3), "--url", live.url, "--token", token)["id"]
     operations.wait_for_status(live, within, "Running")
     refused = live.cli(
@@ -170,12 +170,12 @@ def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_pat
     assert problem["type"] == "urn:dms:problem:quota_exceeded"
     assert problem["detail"] == "quota of cores: 0.3 cores used, 0.25 cores wanted, 0.5 cores allowed"
     assert problem["errors"][0]["hint"]
-    assert "0.3 of 0.5" in live.cli("user", "quota").stdout
+    assert "0.3 of 0.5" in live.cli("people", "quota").stdout
     denied = live.cli(
-        "user", "quota", "ann", "--cores", "9", "--url", live.url, "--token", token, check=False
+        "people", "quota", "ann", "--cores", "9", "--url", live.url, "--token", token, check=False
     )
     assert denied.returncode == 1
-    live.cli("user", "quota", "ann", "--cores", "default")
+    live.cli("people", "quota", "ann", "--cores", "default")
 
 
 def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> None:
@@ -227,11 +227,11 @@ def test_cancel_works_in_each_phase(live: Site) -> None:
 
 
 def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
-    live.cli("user", "add", "kate")
-    token = live.json("user", "token", "kate")["token"]
+    live.cli("people", "add", "kate")
+    token = live.json("people", "token", "kate")["token"]
     limits = {"deployments": "1", "memory": "100MiB", "disk": "100MiB", "gpus": "0", "running-time": "60"}
     options = [word for name, value in limits.items() for word in (f"--{name}", value)]
-    live.json("user", "quota", "kate", *options)
+    live.json("people", "quota", "kate", *options)
 
     def submit(document: dict[str, Any]) -> httpx.Response:
         with make_rest_client(live, token) as http:
@@ -313,7 +313,7 @@ def _starting(site: Site, deployment: str) -> bool:
 
 
 def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
-    live.cli("user", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
+    live.cli("people", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
     first = operations.deploy(live, tree(0.8))
     operations.wait_for_status(live, first, "Running")
     with run_chromium() as browser, open_window(browser, live, width=390, theme="dark") as window:
@@ -356,4 +356,4 @@ def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
         window.open("/")
         fine("overview")
         assert window.complaints == []
-    live.cli("user", "quota", "admin", "--deployments", "default", "--memory", "default")
+    live.cli("people", "quota", "admin", "--deployments", "default", "--memory", "default")

@@ -83,7 +83,7 @@ def project(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Project:
     made = Project(site, tmp_path_factory.mktemp("projects") / "Daily")
     made.folder.mkdir()
     (made.folder / "compose.yaml").write_text(COMPOSE)
-    site.cli("secret", "set", "DAILY_KEY", stdin="sesame-opens-it")
+    site.cli("secrets", "set", "DAILY_KEY", stdin="sesame-opens-it")
     made.dms("deploy", "--wait")
     return made
 
@@ -166,8 +166,8 @@ def test_one_off_is_not_reachable_under_the_dns_name_of_its_service(project: Pro
 
 def test_other_user_cannot_join_the_network_of_a_deployment(project: Project) -> None:
     site = project.site
-    site.cli("user", "add", "intruder", "--role", "deployer")
-    token = site.json("user", "token", "intruder")["token"]
+    site.cli("people", "add", "intruder", "--role", "deployer")
+    token = site.json("people", "token", "intruder")["token"]
     tree = make_ensemble("wget -qO- http://db:5000/starts", kind="task")
     (spec,) = tree["allocations"].values()
     spec["execution"]["deployment_network"] = site.read("/deployments/daily/")["id"]

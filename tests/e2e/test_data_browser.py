@@ -25,7 +25,7 @@ LARGE_FILE_BYTES = 40 << 20
 def member(site: Site, browser: Browser) -> Iterator[Visitor]:
     with open_window(browser, site) as window:
         page = window.page
-        page.goto(site.json("user", "invite", "--role", "deployer")["link"])
+        page.goto(site.json("people", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name", exact=True).fill("analyst")
         page.get_by_label("Password").fill("all of it without a shell")
         page.get_by_role("button", name="Create my account").click()

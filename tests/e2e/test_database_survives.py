@@ -107,7 +107,7 @@ def test_rows_in_an_unnamed_volume_survive_restarts_and_replacement(
     deploy(2, "--replace")
     after(was, same_container=False)
 
-    (volume,) = site.json("volume", "list")["Volumes"]
+    (volume,) = site.json("volumes", "list")["Volumes"]
     assert volume["Unnamed"] == {"Deployment": "shop", "Allocation": "db", "Path": postgres_image.DATA}
     assert volume["UsedBytes"] > 10 << 20
     site.cli("stop", "shop", "--wait")

@@ -47,7 +47,7 @@ def test_engine_socket_is_refused_until_allowed_and_again_after_withdrawal(tmp_p
         assert [read_log(site, shown, name).strip() for name in ("mounts", "asks")] == [wanted] * 2
         site.cli("allow", "docker_socket", "--withdraw")
         assert site.json("show", key)["status"] == "Running"
-        site.cli("shutdown", key, "--wait")
+        site.cli("stop", key, "--wait")
         again = site.cli("start", key, "--wait", check=False)
         assert again.returncode == 1
         assert "./dms machines allow docker_socket" in again.stderr

@@ -155,8 +155,8 @@ def test_failures_of_exec_itself_exit_with_125(site: Site, places: dict[str, str
     assert run_exec(site, "in-process", "--user", "root", "--", "true").returncode == 125
     assert run_exec(site, "in-docker", "--nonsense").returncode == 2
     # Somebody else's work does not exist; without the capability it is named.
-    site.cli("user", "add", "carol")
-    carol = site.json("user", "token", "carol")["token"]
+    site.cli("people", "add", "carol")
+    carol = site.json("people", "token", "carol")["token"]
     assert ticket(site, places["docker"], "true", token=carol).status_code == 404
     assert run_exec(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
 
@@ -168,7 +168,7 @@ def test_exec_ticket_is_single_use_and_only_for_its_owner(site: Site, places: di
         opened(site, path, origin="http://evil.example")
     with pytest.raises(InvalidStatus):
         opened(site, path, token="nobodys")
-    dora = site.json("user", "token", "admin")["token"]
+    dora = site.json("people", "token", "admin")["token"]
     with opened(site, path, token=dora) as first:
         assert "started" in json.loads(first.recv())
         with opened(site, path) as second:

@@ -77,7 +77,7 @@ def test_full_disk_is_reported_and_the_site_recovers(disk: Path) -> None:
         site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "32MiB", "--no-gpu")
         assert echo(site, "before").stdout == "before\n"
         began = processes(site)
-        link = site.json("user", "login-link")["login_url"]
+        link = site.json("people", "login-link")["login_url"]
         # New work is refused while the site itself has room to say so.
         filler = fill(disk, NEEDED_MIB * MIB // 2)
         refused = echo(site, "late")
@@ -87,7 +87,7 @@ def test_full_disk_is_reported_and_the_site_recovers(disk: Path) -> None:
         assert "free 48 MiB there" in refused.stderr
         # Nothing is left at all.
         fill(disk, 0)
-        made = site.cli("user", "add", "somebody", check=False)
+        made = site.cli("people", "add", "somebody", check=False)
         assert made.returncode != 0
         assert words in made.stderr and "report it" not in made.stderr, made.stderr
         with httpx.Client(base_url=site.url, trust_env=False, timeout=60) as client:

@@ -71,4 +71,4 @@ def test_deployment_waits_for_healthy_and_checks_resume_after_a_worker_kill(live
     one = named(live.json("show", deployment), "one")
     assert one["reason"] == "unhealthy"
     assert "2 failures in a row; GET /health -> 404 after " in one["detail"]
-    live.cli("shutdown", deployment, "--wait", check=False)
+    live.cli("stop", deployment, "--wait", check=False)

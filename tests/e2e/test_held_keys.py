@@ -26,7 +26,7 @@ def site() -> Iterator[Site]:
     [
         ("key", "did", "dms"),
         ("cap", "grant", "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/dms/node/peers"),
-        ("user", "add", "erna"),
+        ("people", "add", "erna"),
         ("actor", "msg", "/public/hello", "--context", "dms"),
     ],
     ids=lambda words: " ".join(words[:2]),

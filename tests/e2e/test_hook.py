@@ -44,7 +44,7 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         (compose := tmp_path / "compose.yaml").write_text(COMPOSE.format(address=f"{url}/app/.git#main"))
         (token := tmp_path / "token").write_text("ada:s3cr3t\n")
         site.cli(
-            "secret", "set", "git." + url.removeprefix("http://").replace(":", "_"), "--file", str(token)
+            "secrets", "set", "git." + url.removeprefix("http://").replace(":", "_"), "--file", str(token)
         )
         key = str(site.json("deploy", "-f", str(compose))["id"])
         wait_for_status(site, key, "Running")

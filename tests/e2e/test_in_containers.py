@@ -225,12 +225,12 @@ def test_data_and_a_running_service_outlast_down_and_up(stack: Stack) -> None:
 
 def test_a_backup_is_restored(stack: Stack) -> None:
     file = str(stack.folder / "home" / "site.dmsbackup")
-    stack.dms("user", "add", "before")
+    stack.dms("people", "add", "before")
     stack.dms("backup", file)
-    stack.dms("user", "add", "after")
+    stack.dms("people", "add", "after")
     stack.compose("stop", "web", "worker", "beat")
     stack.compose("run", "--rm", "-T", "migrate", "dms", "restore", file, "--force")
     stack.up()
-    people = stack.dms("user", "list")
+    people = stack.dms("people", "list")
     assert ("before" in people, "after" in people) == (True, False)
     stack.dms("run", "dms.local/base:1", "--", "true")

@@ -86,5 +86,5 @@ def test_service_is_reachable_at_its_public_port_and_through_forward(site: Site,
         assert forward.stdout is not None
         assert fetch_greeting(json.loads(forward.stdout.readline())["port"]) == "hello"
 
-    site.cli("shutdown", "web", "--wait")
+    site.cli("stop", "web", "--wait")
     wait_for(lambda: not is_listening(public_port), timeout_s=10, what="the end of the service")

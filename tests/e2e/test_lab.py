@@ -66,10 +66,10 @@ def busy_lab() -> Iterator[Machines]:
             site.cli("team", "add", team)
         try:
             for number, person in enumerate(PEOPLE):
-                site.cli("user", "add", person)
+                site.cli("people", "add", person)
                 site.cli("team", "member", "lab", person, "member")
                 site.cli("team", "member", TEAMS[number % 2], person, "deployer")
-                headers = {"Authorization": f"Bearer {site.json('user', 'token', person)['token']}"}
+                headers = {"Authorization": f"Bearer {site.json('people', 'token', person)['token']}"}
                 for name in WORK:
                     peer = gpu if (person, name) in ON_GPU else sorted(peers.values())[number % 2]
                     asked = {"Ensemble": ensemble(peer, 12 - number), "Name": name, "Team": TEAMS[number % 2]}

@@ -84,7 +84,7 @@ def dashboard(tmp_path_factory):
         with httpx.Client(
             base_url=site.url, verify=trust, follow_redirects=True, timeout=60, trust_env=False
         ) as browser:
-            submit_form(browser, site.json("user", "add", "alice")["login_url"], {})
+            submit_form(browser, site.json("people", "add", "alice")["login_url"], {})
             yield browser
 
 

@@ -107,11 +107,11 @@ def test_the_site_comes_back_from_its_repository_and_key_alone(
 
         where = stack.enter_context(place(kind, tmp_path / "repository"))
         site = stack.enter_context(running_site(empty_machine()))
-        stack.callback(lambda: site.cli("shutdown", "shop", "--wait", check=False))
+        stack.callback(lambda: site.cli("stop", "shop", "--wait", check=False))
         onboard_when_free(site)
         did = site.json("status")["did"]
-        site.cli("user", "add", "kim")
-        site.cli("secret", "set", "word", stdin=SECRET)
+        site.cli("people", "add", "kim")
+        site.cli("secrets", "set", "word", stdin=SECRET)
         site.cli("deploy", "-f", str(project / "compose.yaml"), "--wait", timeout_s=WAIT_S)
         inside("db", "psql", "-c", "create table moves (n int); create index on moves (n)")
         inside("db", "sh", "-c", f"setsid sh -c '{WRITER}' </dev/null >/dev/null 2>&1 &")
@@ -125,12 +125,12 @@ def test_the_site_comes_back_from_its_repository_and_key_alone(
         lose(site, containers=kind != "sftp")
         shutil.rmtree(project)
         site = stack.enter_context(running_site(empty_machine(), start=False))
-        stack.callback(lambda: site.cli("shutdown", "shop", "--wait", check=False))
+        stack.callback(lambda: site.cli("stop", "shop", "--wait", check=False))
         restored = site.json("restore", *where, "--key-file", "-", stdin=key, timeout_s=WAIT_S)
         assert [one["state"] for one in restored["volumes"]] == ["restored"]
         site.up()
         assert site.json("status")["did"] == did
-        assert {one["name"] for one in site.json("user", "list")["items"]} == {"admin", "kim"}
+        assert {one["name"] for one in site.json("people", "list")["items"]} == {"admin", "kim"}
         count, total = wait_for(moves, timeout_s=WAIT_S, what="the database", every_s=2)
         assert count >= before and count % 401 == 0 and total == 0
         by_index = "set enable_seqscan = off; select count(*) from moves where n = 7"

@@ -67,7 +67,7 @@ def test_a_service_runs_until_it_is_shut_down(site: Site, tmp_path: Path) -> Non
     refused = site.cli("offboard", check=False)
     assert refused.returncode == 1
     assert "sleeper" in refused.stdout + refused.stderr
-    site.cli("shutdown", answer["id"], "--wait")
+    site.cli("stop", answer["id"], "--wait")
     assert site.json("show", answer["id"])["status"] == "Completed"
     assert containers_of(answer["id"]) == []
     assert site.json("resources")["allocated"]["cpu_cores"] == 0
@@ -80,7 +80,7 @@ def test_a_client_reaches_a_server_by_its_name(site: Site) -> None:
     assert answer["status"] == "Running", answer
     shown = site.json("show", answer["id"])
     assert {item["status"] for item in shown["allocations"]} <= {"running", "completed"}
-    site.cli("shutdown", answer["id"], "--wait")
+    site.cli("stop", answer["id"], "--wait")
     assert site.json("show", answer["id"])["status"] == "Completed"
 
 

@@ -78,7 +78,7 @@ def test_the_demo_a_built_project_its_update_and_results_work(name: str, tmp_pat
         assert inside("client", "wget -q -O - http://web:8080/") == "again from the build\n"
         assert opened(site) == "again from the build"
         assert inside("web", "cat /data/seed") == "seeded\nwritten\n"
-        site.cli("shutdown", "shop", "--wait")
+        site.cli("stop", "shop", "--wait")
 
         carried = ("--upload", str(tmp_path / "web"), "--results", f"out:{tmp_path}/back")
         site.cli("run", *carried, IMAGE, "--", "sh", "-c", "mkdir out && cp Dockerfile out/")

@@ -158,10 +158,10 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         clicks.append(str(place))
         place.click()
 
-    site.cli("user", "add", "joe", "--role", "viewer")
+    site.cli("people", "add", "joe", "--role", "viewer")
     with open_window(browser, site) as mia:
         page = mia.page
-        page.goto(site.json("user", "invite", "--role", "deployer")["link"])
+        page.goto(site.json("people", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name").fill("mia")
         page.get_by_label("Password").fill("the first hour without YAML")
         click(page.get_by_role("button", name="Create my account"))

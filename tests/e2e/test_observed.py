@@ -158,9 +158,9 @@ def test_metrics_cover_all_processes_and_require_authorization(observed: Site) -
         timeout_s=PATIENCE_S,
         what="the worker's tasks",
     )
-    stranger = observed.cli("user", "add", "stranger").returncode
+    stranger = observed.cli("people", "add", "stranger").returncode
     assert stranger == 0
-    token = observed.json("user", "token", "stranger")["token"]
+    token = observed.json("people", "token", "stranger")["token"]
     refused = httpx.get(
         f"{observed.url}/metrics", headers={"Authorization": f"Bearer {token}"}, timeout=30, trust_env=False
     )

@@ -78,11 +78,11 @@ def test_people_log_in_through_an_oidc_provider(
     fine(phone)
 
     # With an invitation: an account; and from then on without.
-    page.goto(site.json("user", "invite", "--role", "viewer")["link"])
+    page.goto(site.json("people", "invite", "--role", "viewer")["link"])
     page.get_by_role("button", name="Continue with Acme").click()
     vouch(page, "paula")
     page.wait_for_selector(".avatar-button")
-    assert sorted(row["role"] for row in site.json("user", "list")["items"]) == ["admin", "viewer"]
+    assert sorted(row["role"] for row in site.json("people", "list")["items"]) == ["admin", "viewer"]
     log_out(phone)
     page.get_by_role("button", name="Continue with Acme").click()
     vouch(page, "paula")

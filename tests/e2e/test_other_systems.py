@@ -24,7 +24,7 @@ def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> N
     assert (tmp_path / "out" / "result.txt").read_text() == "potpal a morf\n"
 
 
-@pytest.mark.parametrize("verb", ["up", "doctor", "user list"])
+@pytest.mark.parametrize("verb", ["up", "doctor", "people list"])
 def test_command_that_needs_a_local_site_explains_that_it_needs_linux(tmp_path: Path, verb: str) -> None:
     done = run_as_on_macos(tmp_path, *verb.split())
     assert done.returncode == 1

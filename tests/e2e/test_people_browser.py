@@ -58,7 +58,7 @@ def named(site: Site, browser: Browser) -> Iterator[Visitor]:
 
 def invited(site: Site, window: Visitor, name: str, role: str) -> Page:
     """Sign up by an invitation."""
-    link = site.json("user", "invite", "--role", role)["link"]
+    link = site.json("people", "invite", "--role", role)["link"]
     window.page.goto(link.replace("127.0.0.1", "localhost"))
     expect(window.page.get_by_role("heading", name="You are invited")).to_be_visible()
     assert window.violations() == []
@@ -179,13 +179,13 @@ def test_the_pages_of_ones_own_account_fit_a_phone(site: Site, browser: Browser)
 
 
 def test_disabling_an_account_ends_its_socket_at_once(site: Site) -> None:
-    site.cli("user", "add", "sam")
-    headers = {"Authorization": f"Bearer {site.json('user', 'token', 'sam')['token']}"}
+    site.cli("people", "add", "sam")
+    headers = {"Authorization": f"Bearer {site.json('people', 'token', 'sam')['token']}"}
     address = f"{site.url.replace('http', 'ws', 1)}/ws/live/"
     with connect(address, origin=Origin(site.url), additional_headers=headers, proxy=None) as socket:
         socket.send('{"subscribe": []}')
         assert "subscribed" in str(socket.recv(timeout=WAIT_S))
-        site.cli("user", "disable", "sam")
+        site.cli("people", "disable", "sam")
         # Looking again from time to time would take twice as long.
         with pytest.raises(ConnectionClosed) as caught:
             socket.recv(timeout=NUMBERS.socket_recheck_s / 2)

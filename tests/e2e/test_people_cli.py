@@ -1,4 +1,4 @@
-"""`user`, `audit`, `actor`, `invite` and `join` as black boxes on a site: what each prints, is worth, refuses."""
+"""`people`, `activity`, `actor`, `invite` and `join` as black boxes on a site: what each prints, is worth, refuses."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def refused(site: Site, *words: str, code: int = 1, stdin: str | None = None) ->
 @pytest.fixture(scope="module")
 def eve(site: Site) -> dict[str, Any]:
     """An account that may look at things."""
-    made: dict[str, Any] = dms(site, "user", "add", "eve", "--role", "viewer")
+    made: dict[str, Any] = dms(site, "people", "add", "eve", "--role", "viewer")
     return made
 
 
 @pytest.fixture(scope="module")
 def as_eve(site: Site, eve: dict[str, Any]) -> tuple[str, ...]:
     """Return the options with which the command line acts as Eve, from any machine."""
-    return ("--url", site.url, "--token", dms(site, "user", "token", "eve")["token"])
+    return ("--url", site.url, "--token", dms(site, "people", "token", "eve")["token"])
 
 
 def logged_in(link: str) -> tuple[int, str]:
@@ -72,12 +72,12 @@ def test_new_account_gets_a_single_use_login_link(site: Site, eve: dict[str, Any
     status, page = logged_in(eve["login_url"])
     assert (status, "eve" in page) == (200, True)
     assert logged_in(eve["login_url"])[0] != 200
-    again = dms(site, "user", "login-link", "eve")
+    again = dms(site, "people", "login-link", "eve")
     assert again["name"] == "eve"
     assert logged_in(again["login_url"])[0] == 200
-    assert refused(site, "user", "login-link", "nobody") == "not_found"
-    assert refused(site, "user", "add", "fay", "--password", stdin="short\n") == "invalid_request"
-    accounts = {item["name"]: item for item in dms(site, "user", "list")["items"]}
+    assert refused(site, "people", "login-link", "nobody") == "not_found"
+    assert refused(site, "people", "add", "fay", "--password", stdin="short\n") == "invalid_request"
+    accounts = {item["name"]: item for item in dms(site, "people", "list")["items"]}
     assert set(accounts) == {"admin", "eve"}
     facts = {"name": "eve", "did": eve["did"], "role": "viewer", "admin": False, "active": True}
     lately = accounts["eve"].pop("lastlogin")
@@ -89,7 +89,7 @@ def test_role_change_takes_effect_immediately(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
     assert dms(site, "actor", "cmd", PRUNE, "{}", *as_eve, code=1)["capability"] == PRUNE
-    given = dms(site, "user", "role", "eve", "deployer")
+    given = dms(site, "people", "role", "eve", "deployer")
     assert given == {
         "name": "eve",
         "role": "deployer",
@@ -98,32 +98,32 @@ def test_role_change_takes_effect_immediately(
         "role_lapse": "",
         "ways": [],
     }
-    assert dms(site, "user", "role", "eve") == given
+    assert dms(site, "people", "role", "eve") == given
     # Now it is looked at what is asked, which is too little.
     assert refused(site, "actor", "cmd", PRUNE, "{}", *as_eve) == "invalid_request"
-    assert refused(site, "user", "role", "admin", "viewer") == "last_administrator"
+    assert refused(site, "people", "role", "admin", "viewer") == "last_administrator"
 
 
 def test_api_token_allows_only_its_listed_capabilities(site: Site, eve: dict[str, Any]) -> None:
-    made = dms(site, "user", "token", "eve", "--can", LIST, "--days", "2", "--label", "reader")
+    made = dms(site, "people", "token", "eve", "--can", LIST, "--days", "2", "--label", "reader")
     assert (made["capabilities"], made["deployment"]) == ([LIST], "")
     where = ("--url", site.url, "--token", made["token"])
     assert dms(site, "actor", "cmd", LIST, *where)["Total"] == 0
     assert refused(site, "actor", "cmd", ONBOARDED, *where) == "not_authorized"
-    assert refused(site, "user", "token", "eve", "--can", "/dms/user/add") == "not_authorized"
-    assert refused(site, "user", "token", "eve", "--days", "0", code=2) == "usage"
+    assert refused(site, "people", "token", "eve", "--can", "/dms/user/add") == "not_authorized"
+    assert refused(site, "people", "token", "eve", "--days", "0", code=2) == "usage"
 
 
 def test_command_for_another_site_does_not_run_on_the_local_one(site: Site) -> None:
     where = ("--url", site.url, "--token", site.token)
-    made = dms(site, "user", "add", "gus", *where)
+    made = dms(site, "people", "add", "gus", *where)
     assert (made["role"], "login_url" in made) == ("deployer", False)
-    assert dms(site, "user", "role", "gus", *where)["did"] == made["did"]
+    assert dms(site, "people", "role", "gus", *where)["did"] == made["did"]
     for words in (
-        ("user", "login-link", "gus"),
-        ("user", "add", "hal", "--password"),
+        ("people", "login-link", "gus"),
+        ("people", "add", "hal", "--password"),
         ("cap", "grant", made["did"], "/dms"),
-        ("audit", "list"),
+        ("activity", "list"),
     ):
         assert refused(site, *words, "--url", "http://127.0.0.1:9", "--token", "x") == "not_over_url", words
 
@@ -132,16 +132,16 @@ def test_audit_log_is_listed_filtered_and_exported(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
     assert refused(site, "actor", "cmd", "/dms/user/list", *as_eve) == "not_authorized"
-    mine = ("audit", "list", "--who", eve["did"], "--path", "/dms/user")
+    mine = ("activity", "list", "--who", eve["did"], "--path", "/dms/user")
     (entry,) = dms(site, *mine, "--outcome", "refused")["items"]
     assert (entry["actor"], entry["path"], entry["source"]) == (eve["did"], "/dms/user/list", "cli")
     (again,) = dms(site, *mine, "--since", entry["at"], "--limit", "1")["items"]
     # The worker seals every few seconds: perhaps between these two looks.
     assert again | {"seal": entry["seal"]} == entry
     assert dms(site, *mine, "--until", entry["at"]) == {"items": [], "total": 0}
-    assert refused(site, "audit", "list", "--since", "soon") == "invalid_request"
-    assert refused(site, "audit", "list", "--outcome", "odd", code=2) == "usage"
-    lines = site.cli("audit", "export", "--path", "/dms/user/add").stdout.splitlines()
+    assert refused(site, "activity", "list", "--since", "soon") == "invalid_request"
+    assert refused(site, "activity", "list", "--outcome", "odd", code=2) == "usage"
+    lines = site.cli("activity", "export", "--path", "/dms/user/add").stdout.splitlines()
     assert "eve" in [json.loads(line)["request"]["Name"] for line in lines]
 
 
@@ -190,14 +190,14 @@ def test_user_context_is_created_automatically(site: Site) -> None:
 
 
 def test_audit_verify_detects_a_tampered_entry(site: Site, eve: dict[str, Any]) -> None:
-    verdict = dms(site, "audit", "verify")
+    verdict = dms(site, "activity", "verify")
     assert (verdict["verified"], verdict["faults"]) == (True, [])
     assert verdict["entries"] > 0
     assert verdict["head"]
     with closing(sqlite3.connect(site.home / "db" / "dms.sqlite3", timeout=60)) as rows, rows:
         (entry,) = rows.execute("SELECT min(id) FROM capabilities_auditentry").fetchone()
         rows.execute("UPDATE capabilities_auditentry SET outcome = 'odd' WHERE id = ?", [entry])
-    found = dms(site, "audit", "verify", code=1)
+    found = dms(site, "activity", "verify", code=1)
     assert not found["verified"]
     assert [(fault["entry"], fault["what"]) for fault in found["faults"]] == [
         (entry, "the entry has been altered")
@@ -206,7 +206,7 @@ def test_audit_verify_detects_a_tampered_entry(site: Site, eve: dict[str, Any]) 
 
 def test_another_computer_logs_in_and_out(site: Site, tmp_path: Path) -> None:
     laptop = Site(tmp_path / "laptop", {"DMS_P2P": "off"})
-    link = dms(site, "user", "login-link", "admin")["login_url"]
+    link = dms(site, "people", "login-link", "admin")["login_url"]
     command = [sys.executable, "-P", "-m", "dmsweb.cli", "login", site.url, "--no-browser"]
     with subprocess.Popen(
         command,
@@ -238,7 +238,7 @@ def test_another_computer_logs_in_and_out(site: Site, tmp_path: Path) -> None:
 
 def test_commands_that_need_no_running_site_work_while_it_is_down(site: Site, eve: dict[str, Any]) -> None:
     site.cli("down")
-    done = site.cli("user", "role", "eve", "viewer", "--json")
+    done = site.cli("people", "role", "eve", "viewer", "--json")
     assert (json.loads(done.stdout)["role"], done.stderr) == ("viewer", "")
     path = "/dms/node/logger"
     assert dms(site, "cap", "grant", "eve", path, "--days", "1")["tok"]

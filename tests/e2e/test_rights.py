@@ -27,9 +27,9 @@ def deployment(site: Site) -> str:
 
 @pytest.mark.ci
 def test_followed_log_ends_with_a_reason_when_the_account_is_disabled(site: Site, deployment: str) -> None:
-    site.cli("user", "add", "follower", "--role", "viewer")
+    site.cli("people", "add", "follower", "--role", "viewer")
     site.cli("share", deployment, "follower")
-    token = site.json("user", "token", "follower")["token"]
+    token = site.json("people", "token", "follower")["token"]
     words = [str(ROOT / "dms"), "--url", site.url, "--token", token, "logs", "--follow", deployment]
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
     of_other_tests = len(site.log("web"))
@@ -38,7 +38,7 @@ def test_followed_log_ends_with_a_reason_when_the_account_is_disabled(site: Site
             assert command.stdout is not None and command.stdout.readline() == b"tick\n"
             # The command also asks for a list each second. Refused there, it would end before the site has acted.
             command.send_signal(signal.SIGSTOP)
-            site.cli("user", "disable", "follower")
+            site.cli("people", "disable", "follower")
             wait_for(
                 lambda: "is broken off" in site.log("web")[of_other_tests:], what="the end of the stream"
             )

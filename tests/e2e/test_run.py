@@ -248,9 +248,9 @@ def test_price_above_the_users_limit_needs_confirmation(onboarded: Site, tmp_pat
         done = onboarded.cli("run", "--cpu", "0.5", IMAGE, "--", "true", check=False)
         assert (done.returncode, "your limit is 0.05 EUR an hour" in done.stderr) == (125, True)
         key = onboarded.json("deploy", "-f", str(file), "--yes")["id"]
-        onboarded.cli("shutdown", key)
+        onboarded.cli("stop", key)
         onboarded.cli("ask-above", "")
-        onboarded.cli("shutdown", onboarded.json("deploy", "-f", str(file))["id"])
+        onboarded.cli("stop", onboarded.json("deploy", "-f", str(file))["id"])
     finally:
         onboarded.cli("ask-above", "")
         onboarded.cli("capability", "--price", "")

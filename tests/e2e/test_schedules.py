@@ -59,12 +59,12 @@ def test_apply_makes_and_changes_the_schedule_of_a_compose_file(site: Site, tmp_
     (tmp_path / "note").write_text("second")
     file.write_text(COMPOSE % ("0 4 * * *", IMAGE))
     assert "schedule: 0 3 * * * -> 0 4 * * *" in site.cli("apply", "-f", str(file)).stdout
-    site.cli("schedule", "run", "tidy")
+    site.cli("schedules", "run", "tidy")
     finished(site, "tidy")
     assert "second" in site.cli("logs", "tidy").stdout
-    assert "Finished" in site.cli("schedule", "list").stdout
+    assert "Finished" in site.cli("schedules", "list").stdout
     assert site.cli("ls").stdout.count("tidy") == 1
-    site.cli("schedule", "delete", "tidy")
+    site.cli("schedules", "delete", "tidy")
 
 
 def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tmp_path: Path) -> None:
@@ -73,12 +73,12 @@ def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tm
     web = f"image: {IMAGE}, command: [sleep, '600'], init: true, environment: [WHO=web], cpus: 0.1, mem_limit: 64m"
     file.write_text(f"name: office\nx-dms: {{hours: '00:00-23:59'}}\nservices: {{web: {{{web}}}}}")
     site.cli("deploy", "-f", str(file), "--wait")
-    assert "Daily 00:00-23:59 (UTC)" in site.cli("schedule", "show", "office").stdout
+    assert "Daily 00:00-23:59 (UTC)" in site.cli("schedules", "show", "office").stdout
     site.cli("run", "--service", "web", "-f", str(file), "--every", "10s", "--", "sh", "-c", "echo as $WHO")
     [run, *_] = finished(site, "office-web")
-    site.cli("schedule", "pause", "office-web")
+    site.cli("schedules", "pause", "office-web")
     assert "as web" in site.cli("logs", run["EnsembleID"]).stdout
-    site.cli("schedule", "delete", "office-web")
+    site.cli("schedules", "delete", "office-web")
     site.cli("rm", "-f", "office")
 
 
@@ -145,7 +145,7 @@ def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_i
         wait_for(lambda: time.time() > until, timeout_s=60, what="two due times")
         site.up()
         wait_for(lambda: datetime.fromisoformat(runs_of(site, "tick")[-1]["DueAt"]).timestamp() > until)
-        site.cli("schedule", "change", "tick", "--schedule", "@yearly")
+        site.cli("schedules", "change", "tick", "--schedule", "@yearly")
         runs = finished(site, "tick", len(runs_of(site, "tick")))
 
         times = [datetime.fromisoformat(run["DueAt"]) for run in runs]

@@ -54,8 +54,8 @@ def onboarded(site: Site) -> Site:
 
 @pytest.fixture(scope="module")
 def bob(onboarded: Site) -> Bob:
-    onboarded.cli("user", "add", "bob")
-    return Bob(onboarded, str(onboarded.json("user", "token", "bob")["token"]))
+    onboarded.cli("people", "add", "bob")
+    return Bob(onboarded, str(onboarded.json("people", "token", "bob")["token"]))
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +66,7 @@ def sleeper(onboarded: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory)
     answer = onboarded.json("deploy", "-f", str(spec), "--wait")
     assert answer["status"] == "Running", answer
     yield answer["id"]
-    onboarded.cli("shutdown", answer["id"], "--wait")
+    onboarded.cli("stop", answer["id"], "--wait")
 
 
 def status_of(site: Site, token: str) -> int:
@@ -180,7 +180,7 @@ def test_granting_and_revoking_a_capability_take_effect_immediately(onboarded: S
 
 
 def test_revoked_token_is_refused_immediately(onboarded: Site, bob: Bob) -> None:
-    token = str(onboarded.json("user", "token", "bob", "--label", "lost")["token"])
+    token = str(onboarded.json("people", "token", "bob", "--label", "lost")["token"])
     assert status_of(onboarded, token) == 200
     with make_rest_client(onboarded, bob.token) as as_bob:
         keys = {item["name"]: item["token_key"] for item in as_bob.get("/tokens/").json()["items"]}
@@ -199,7 +199,7 @@ def test_an_expired_token_is_refused(onboarded: Site, bob: Bob) -> None:
     before = onboarded.environment
     onboarded.environment = {**before, "DMS_API_TOKEN_LIFETIME_S": "0.5"}
     try:
-        token = str(onboarded.json("user", "token", "bob")["token"])
+        token = str(onboarded.json("people", "token", "bob")["token"])
     finally:
         onboarded.environment = before
     limit = time.monotonic() + WAIT_S
@@ -209,17 +209,17 @@ def test_an_expired_token_is_refused(onboarded: Site, bob: Bob) -> None:
 
 
 def test_a_disabled_account_is_shut_out_until_it_is_enabled(onboarded: Site, bob: Bob) -> None:
-    onboarded.cli("user", "disable", "bob")
+    onboarded.cli("people", "disable", "bob")
     assert status_of(onboarded, bob.token) == 401
     done = onboarded.cli("get", "deployments", *bob.where, check=False)
     assert done.returncode == 1
-    link = onboarded.json("user", "login-link", "bob")["login_url"]
+    link = onboarded.json("people", "login-link", "bob")["login_url"]
     with httpx.Client(trust_env=False, timeout=60) as http:
         assert http.post(link).status_code in (403, 405)
-    listed = {item["name"]: item["active"] for item in onboarded.json("user", "list")["items"]}
+    listed = {item["name"]: item["active"] for item in onboarded.json("people", "list")["items"]}
     assert (listed["admin"], listed["bob"]) == (True, False)
-    onboarded.cli("user", "enable", "bob")
+    onboarded.cli("people", "enable", "bob")
     assert status_of(onboarded, bob.token) == 200
-    last = onboarded.cli("user", "disable", "admin", check=False)
+    last = onboarded.cli("people", "disable", "admin", check=False)
     assert last.returncode == 1
     assert "only administrator" in last.stderr

@@ -14,8 +14,8 @@ VALUE = "s3cr3t-of-the-browser"
 
 def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     require("docker")
-    for left in window.site.json("secret", "list")["Secrets"]:  # by other tests of this site
-        window.site.cli("secret", "delete", left["Name"], "--force")
+    for left in window.site.json("secrets", "list")["Secrets"]:  # by other tests of this site
+        window.site.cli("secrets", "delete", left["Name"], "--force")
     page = window.open("/")
     page.get_by_role("link", name="Secrets", exact=True).click()
     expect(page.get_by_role("heading", name="No secrets yet")).to_be_visible()

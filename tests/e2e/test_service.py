@@ -200,7 +200,7 @@ def test_uninstall_removes_what_was_installed(lab):
     refused = source(lab.second, "uninstall", check=False)
     assert refused.returncode == 1
     assert "cannot leave" in refused.stderr
-    lab.dms("shutdown", "on-beta")
+    lab.dms("stop", "on-beta")
     wait_for(
         lambda: source(lab.second, "uninstall", check=False).returncode == 0, timeout_s=200, what="the end"
     )
@@ -251,7 +251,7 @@ def test_a_site_of_the_first_release_is_taken_over_with_its_container(alone, rel
 
 def _rows(machine: Machine) -> dict[str, Any]:
     """Return what people see of a site: its node, its deployments, who did what, and its accounts."""
-    verbs = {"nodes": ("get", "nodes"), "deployments": ("get", "deployments"), "people": ("user", "list")}
+    verbs = {"nodes": ("get", "nodes"), "deployments": ("get", "deployments"), "people": ("people", "list")}
     found = {
         name: json.loads(machine.run("dms", *verb, "--json").stdout)["items"] for name, verb in verbs.items()
     }

@@ -65,6 +65,6 @@ def test_files_travel_as_streams_and_a_published_volume_does_not_travel_back(sit
     assert (tmp_path / "out").read_bytes() == CONTENT[1:]
     assert count_streams(sites) == [1, 1]
 
-    site.cli("volume", "publish", "made", "--lent-machines", "--wait")
+    site.cli("volumes", "publish", "made", "--lent-machines", "--wait")
     assert hashlib.md5(CONTENT[1:]).hexdigest() in run("md5sum /data/model", "--dataset", "made:/data")
     assert count_streams(sites) == [1, 1]

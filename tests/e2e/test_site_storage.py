@@ -60,9 +60,9 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
             site, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}'
         )
         (bundle,) = (path.name for path in site.home.glob("work/volumes/*/.files/bundles/*"))
-        site.cli("volume", "create", "scans")
-        site.cli("volume", "sync", str(tmp_path / "scans"), "scans")
-        site.cli("volume", "publish", "scans", "--wait")
+        site.cli("volumes", "create", "scans")
+        site.cli("volumes", "sync", str(tmp_path / "scans"), "scans")
+        site.cli("volumes", "publish", "scans", "--wait")
         (site.home / "templates").mkdir(exist_ok=True)
         (site.home / "templates" / "diary.yaml").write_text(f"services:\n  diary:\n    image: {IMAGE}\n")
 
@@ -98,7 +98,7 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
         bucket = tmp_path / "s3" / "data" / "backups"
         assert files_in(bucket, "/datasets/")
         site.cli("delete", "old")
-        site.cli("volume", "withdraw", "scans")
+        site.cli("volumes", "withdraw", "scans")
         wait_for(
             lambda: not files_in(bucket, "/datasets/"),
             timeout_s=WAIT_S,

@@ -155,8 +155,8 @@ def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, compute
 
 
 def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp_path):
-    site.cli("user", "add", "gus", "--role", "deployer")
-    token, laptop = site.json("user", "token", "gus")["token"], replace(site, home=tmp_path / "laptop")
+    site.cli("people", "add", "gus", "--role", "deployer")
+    token, laptop = site.json("people", "token", "gus")["token"], replace(site, home=tmp_path / "laptop")
     SavedLogin(site.url, token).save(Home(laptop.home))
     computer, host = Computer.of(laptop, tmp_path), f"{box[:12]}.dms"
     site.cli("share", box, "gus", "--may", "see")

@@ -43,7 +43,7 @@ MACOS_PATH_MAX = 103
 def site():
     with running_site(QUICK_SLEEP_TIMERS) as site:
         onboard_when_free(site)
-        site.cli("user", "add", "gus", "--role", "deployer")
+        site.cli("people", "add", "gus", "--role", "deployer")
         yield site
         remove_all_work(site)
 
@@ -101,7 +101,7 @@ def get_socket_folder(computer):
 
 def log_in_guest(site, computer, box):
     site.cli("share", box, "gus", "--may", "manage")
-    token = site.json("user", "token", "gus")["token"]
+    token = site.json("people", "token", "gus")["token"]
     SavedLogin(site.url, token).save(Home(computer.folder / "laptop"))
     return token
 

@@ -61,7 +61,7 @@ def test_stats_command_prints_once_and_in_watch_mode(quick: Site) -> None:
     assert 0 < one["cpu_percent"] < 15
     assert one["ram_limit_bytes"] == 64 << 20
     assert "here.one" in quick.cli("stats").stdout
-    shutdown = quick.cli("shutdown", key)
+    shutdown = quick.cli("stop", key)
     assert "stopping" in shutdown.stdout
     # It goes on with every sample, and ends when nothing is left that could run.
     lines = quick.cli("stats", key, "--watch", "--json").stdout.splitlines()

@@ -112,7 +112,7 @@ def test_ctrl_c_stops_following_a_log_and_leaves_the_service_running(odd: Site, 
     assert "interrupted" in text
     assert "Traceback" not in text
     assert odd.json("show", "ticker")["status"] == "Running"
-    odd.cli("shutdown", "ticker", "--wait")
+    odd.cli("stop", "ticker", "--wait")
 
 
 def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: Site, tmp_path: Path) -> None:
@@ -123,7 +123,7 @@ def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: S
     assert done.returncode == 3
     made = json.loads(done.stdout)
     assert f"./dms show {made['id'][:8]}" in done.stderr
-    odd.cli("shutdown", made["id"], "--wait")
+    odd.cli("stop", made["id"], "--wait")
 
 
 @pytest.mark.parametrize(
@@ -131,14 +131,14 @@ def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: S
     [
         (["show", "nosuch"], 1, "not_found"),
         (["logs", "nosuch"], 1, "not_found"),
-        (["shutdown", "nosuch"], 1, "not_found"),
+        (["stop", "nosuch"], 1, "not_found"),
         (["get", "allocations", "--status", "nonsense"], 1, "invalid_request"),
         (["get", "deployments", "--sort", "nonsense"], 1, "invalid_request"),
         (["onboard", "--cpu", "0", "--ram", "4", "--disk", "1"], 1, "capacity_not_met"),
         (["onboard", "--cpu", "1", "--ram", "lots", "--disk", "1"], 1, "bad_request"),
         (["get", "nodes", "--token", "wrong"], 1, "not_authenticated"),
-        (["user", "token", "nobody"], 1, "not_found"),
-        (["user", "add", "admin"], 1, "invalid_request"),
+        (["people", "token", "nobody"], 1, "not_found"),
+        (["people", "add", "admin"], 1, "invalid_request"),
         (["actor", "cmd", "/public/helo"], 1, "unknown_behavior"),
         (["up", "--port", "99999"], 2, "usage"),
     ],

@@ -1,4 +1,4 @@
-"""`volume sync` brings a folder into a volume and back, and a workspace from its template keeps what is installed."""
+"""`volumes sync` brings a folder into a volume and back, and a workspace from its template keeps what is installed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def differences(one, other):
 
 @pytest.mark.ci
 def test_folder_syncs_both_ways_and_only_changes_are_transferred_again(site, folder, tmp_path):
-    assert site.json("volume", "sync", str(folder), "scans")["sent_bytes"] >= 24 * MIB
+    assert site.json("volumes", "sync", str(folder), "scans")["sent_bytes"] >= 24 * MIB
     seen = site.cli(
         "run", "-v", "scans:/data", IMAGE, "--", "sh", "-c", "cat /data/*299.txt; wc -c </data/link"
     )
@@ -44,12 +44,12 @@ def test_folder_syncs_both_ways_and_only_changes_are_transferred_again(site, fol
 
     (folder / "it's 7.txt").write_text("changed")
     (folder / "it's 8.txt").unlink()
-    assert site.json("volume", "sync", str(folder), "scans")["sent_bytes"] < MIB
-    site.cli("volume", "sync", "scans", str(back := tmp_path / "back"))
+    assert site.json("volumes", "sync", str(folder), "scans")["sent_bytes"] < MIB
+    site.cli("volumes", "sync", "scans", str(back := tmp_path / "back"))
     assert differences(folder, back).split(maxsplit=1) == ["*deleting", "it's 8.txt\n"]
 
-    assert site.json("volume", "sync", "--delete", str(folder), "scans")["deleted"] == 1
-    site.cli("volume", "sync", "--delete", "scans", str(back))
+    assert site.json("volumes", "sync", "--delete", str(folder), "scans")["deleted"] == 1
+    site.cli("volumes", "sync", "--delete", "scans", str(back))
     assert differences(folder, back) == ""
 
 
@@ -57,7 +57,7 @@ def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
     (many := tmp_path / "many").mkdir()
     for number in range(60):
         (many / f"{number:02}").write_bytes(os.urandom(4 * MIB))
-    with Computer.of(site, tmp_path).started("dms", "volume", "sync", str(many), "broken") as first:
+    with Computer.of(site, tmp_path).started("dms", "volumes", "sync", str(many), "broken") as first:
         wait_for(
             lambda: list(site.home.glob("work/volumes/*/broken/**/10")),
             what="a part",
@@ -65,14 +65,14 @@ def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
             every_s=0.01,
         )
         first.kill()
-    assert site.json("volume", "sync", str(many), "broken")["sent_bytes"] < 210 * MIB
-    site.cli("volume", "sync", "broken", str(tmp_path / "back"))
+    assert site.json("volumes", "sync", str(many), "broken")["sent_bytes"] < 210 * MIB
+    site.cli("volumes", "sync", "broken", str(tmp_path / "back"))
     assert differences(many, tmp_path / "back") == ""
 
 
 def test_sync_works_on_macos_with_only_the_command_line(site, folder, tmp_path):
     for words in (("scans", "of-mac:/in/here"), ("of-mac:/in/here", "./back")):
-        done = run_as_on_macos(tmp_path, "volume", "sync", *words, site=site)
+        done = run_as_on_macos(tmp_path, "volumes", "sync", *words, site=site)
         assert done.returncode == 0, done.stderr
     assert differences(folder, tmp_path / "back") == ""
 
@@ -80,17 +80,17 @@ def test_sync_works_on_macos_with_only_the_command_line(site, folder, tmp_path):
 def test_quota_stops_a_sync_and_other_users_cannot_read_the_volume(site, folder, tmp_path):
     logins = {}
     for name in ("cleo", "dan"):
-        site.cli("user", "add", name, "--role", "deployer")
-        logins[name] = ("--url", site.url, "--token", site.json("user", "token", name)["token"])
-    site.cli("user", "quota", "cleo", "--disk", "8MiB")
-    refused = site.cli("volume", "sync", str(folder), "mine", *logins["cleo"], check=False)
+        site.cli("people", "add", name, "--role", "deployer")
+        logins[name] = ("--url", site.url, "--token", site.json("people", "token", name)["token"])
+    site.cli("people", "quota", "cleo", "--disk", "8MiB")
+    refused = site.cli("volumes", "sync", str(folder), "mine", *logins["cleo"], check=False)
     assert (refused.returncode, "quota" in refused.stderr) == (1, True), refused.stderr
     assert (
-        site.cli("volume", "sync", "cleo/mine", str(tmp_path / "x"), *logins["dan"], check=False).returncode
+        site.cli("volumes", "sync", "cleo/mine", str(tmp_path / "x"), *logins["dan"], check=False).returncode
         == 1
     )
     assert not (tmp_path / "x").exists()
-    site.cli("volume", "delete", "mine", *logins["cleo"])
+    site.cli("volumes", "delete", "mine", *logins["cleo"])
 
 
 def test_dry_run_creates_nothing_and_compares_content(site, tmp_path):
@@ -99,12 +99,12 @@ def test_dry_run_creates_nothing_and_compares_content(site, tmp_path):
     os.utime(file, (1, 1))
 
     def list_changes(*words):
-        changes = site.json("volume", "sync", "--dry-run", *map(str, words))["changes"]
+        changes = site.json("volumes", "sync", "--dry-run", *map(str, words))["changes"]
         return [(change["action"], change["path"]) for change in changes]
 
     assert list_changes(project, "dry") == [("create", "file")]
     assert not list(site.home.glob("work/volumes/*/dry"))
-    site.cli("volume", "sync", str(project), "dry")
+    site.cli("volumes", "sync", str(project), "dry")
     assert (
         list_changes(project, "dry:/new/deep")
         == list_changes("dry", tmp_path / "back")
@@ -119,8 +119,8 @@ def test_dry_run_creates_nothing_and_compares_content(site, tmp_path):
 def test_files_synced_before_the_first_run_belong_to_its_user(site, tmp_path):
     (project := tmp_path / "project").joinpath("deep").mkdir(parents=True)
     (project / "deep/private").touch(0o600)
-    site.cli("volume", "sync", str(project), "early")
-    site.cli("volume", "sync", "--chown", "7", str(project), "early:/chosen")
+    site.cli("volumes", "sync", str(project), "early")
+    site.cli("volumes", "sync", "--chown", "7", str(project), "early:/chosen")
     for user in ("1000", "2000"):
         owners = ("stat", "-c", "%u", "/v", "/v/deep", "/v/deep/private", "/v/chosen/deep")
         seen = site.cli("run", "--user", user, "-v", "early:/v", IMAGE, "--", *owners)
@@ -129,7 +129,7 @@ def test_files_synced_before_the_first_run_belong_to_its_user(site, tmp_path):
 
 def test_download_does_not_count_as_first_run_and_uses_the_volume_owner(site):
     def download(name, folder):
-        """Run the program of `volume fill` against a server on its container's own loopback."""
+        """Run the program of `volumes fill` against a server on its container's own loopback."""
         script = (
             f"mkdir -p /tmp/www/{name}; echo {name} >/tmp/www/{name}/content; httpd -f -p 8000 -h /tmp/www & "
             f"fetch http://127.0.0.1:8000/{name}/content /v/{folder}"
@@ -174,7 +174,7 @@ def test_parallel_syncs_and_an_older_sftp_session_stay_within_the_smallest_limit
         wait_for(lambda: list(site.home.glob("work/volumes/*/both/sftp")), what="the session", timeout_s=60)
         syncs = [
             stack.enter_context(
-                computer.started("dms", "volume", "sync", "part", f"both:/{number}", cwd=tmp_path)
+                computer.started("dms", "volumes", "sync", "part", f"both:/{number}", cwd=tmp_path)
             )
             for number in range(3)
         ]

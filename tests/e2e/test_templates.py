@@ -38,7 +38,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with running_site() as running:
         onboard_when_free(running, "--cpu", "1.5", "--ram", "5GiB")
         running.ask("/dms/backup/set", Address=str(tmp_path_factory.mktemp("repository")), Schedule="")
-        running.cli("secret", "set", "PASSWORD", stdin=PASSWORD)
+        running.cli("secrets", "set", "PASSWORD", stdin=PASSWORD)
         yield running
 
 
@@ -127,10 +127,10 @@ def test_service_keeps_its_data_over_crash_stop_update_and_restore(
 
     if volumes := volumes_of(use):
         for volume in volumes:
-            done(site, "volume", "backup", volume)
+            done(site, "volumes", "backup", volume)
         done(site, "stop", deployment)
         for volume in volumes:
             site.ask("/dms/node/volume/delete", Name=volume)
-            done(site, "volume", "restore", volume)
+            done(site, "volumes", "restore", volume)
         done(site, "start", deployment, *AS_LONG_AS_APPLY)
         use.check()

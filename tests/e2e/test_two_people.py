@@ -55,9 +55,9 @@ def two() -> Iterator[Two]:
     connect_to_engine().close()
     with running_site(QUICK_TIMERS | SMALL) as site:
         onboard_when_free(site)
-        site.cli("user", "add", "bob", "--role", "deployer")
+        site.cli("people", "add", "bob", "--role", "deployer")
         own = deploy(site, make_ensemble(SERVES.format("admin")), Name="reports")
-        made = Two(site, site.json("user", "token", "bob")["token"], own, "")
+        made = Two(site, site.json("people", "token", "bob")["token"], own, "")
         text = json.dumps(make_ensemble(SERVES.format("bob")))
         made.other = made.ask(made.bob, "new", Ensemble=text, Name="reports")["EnsembleID"]
         try:

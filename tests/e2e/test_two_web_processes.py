@@ -119,7 +119,7 @@ def further_web(site: Site) -> Iterator[Web]:
 
 def with_password(site: Site, name: str) -> None:
     """Add a person who has the usual password."""
-    site.cli("user", "add", name, "--password", stdin=PASSWORD)
+    site.cli("people", "add", name, "--password", stdin=PASSWORD)
 
 
 def process_of(site: Site, name: str) -> int:
@@ -198,7 +198,7 @@ def test_failed_logins_are_counted_across_processes(first: Web, second: Web) -> 
 
 
 def test_browser_and_device_logins_continue_on_the_other_process(site: Site, first: Web, second: Web) -> None:
-    link = urlsplit(site.json("user", "login-link", "admin")["login_url"]).path
+    link = urlsplit(site.json("people", "login-link", "admin")["login_url"]).path
     with first.http() as browser, first.http() as laptop:
         assert post(browser, second.url + link).status_code == 302
         begin = {"Challenge": hashlib.sha256(b"secret").hexdigest(), "Name": "laptop"}
@@ -240,7 +240,7 @@ def test_service_tickets_are_valid_on_the_other_process(
     with second.socket(first.ask("/dms/node/deployment/open", EnsembleID=key, Port=7000)["Path"]) as port:
         assert "opened" in json.loads(port.recv(WAIT_S))
     with first.http() as browser:
-        post(browser, urlsplit(site.json("user", "login-link", "admin")["login_url"]).path)
+        post(browser, urlsplit(site.json("people", "login-link", "admin")["login_url"]).path)
         page = f"/deployments/{key}/open/one/7000/"
         entry = urlsplit(browser.get(page).headers["Location"])
         host = {"Host": entry.netloc}
@@ -260,7 +260,7 @@ def test_live_pages_on_both_processes_get_an_update_once(site: Site, first: Web,
     )
     wait_for_status(site, key, "Failed")
     group = f"deployment.{key}"
-    site.cli("user", "add", "erin", "--role", "viewer")
+    site.cli("people", "add", "erin", "--role", "viewer")
     with first.socket("/ws/live/") as one, second.socket("/ws/live/") as other:
         for page in (one, other):
             page.send(json.dumps({"subscribe": [group]}))

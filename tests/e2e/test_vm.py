@@ -84,7 +84,7 @@ def test_vm_example_boots_serves_and_shuts_down_by_power_button(
         shown.keyboard.type("echo in the brow''ser\n")
         shown.wait_for_function("() => window.dmsTerminal.text().includes('in the browser')")
 
-    site.cli("shutdown", "guest", "--wait")
+    site.cli("stop", "guest", "--wait")
     wait_for(lambda: "powering off" in site.cli("logs", "guest", "server").stdout, what="the end of the log")
     (server,) = (
         row for row in site.read("/allocations/", deployment=deployment)["items"] if row["name"] == "server"

@@ -70,7 +70,7 @@ def test_database_backed_up_during_writes_is_restored_consistently(site: Site, t
     )
     least = int(wait_for(lambda: int(sql("select count(*) from money")), what="the first rows"))
     before = running()
-    site.cli("volume", "backup", "rows", "--wait", timeout_s=WAIT_S)
+    site.cli("volumes", "backup", "rows", "--wait", timeout_s=WAIT_S)
     most = int(sql("select count(*) from money"))
     wait_for(lambda: int(sql("select count(*) from money")) > most, what="further rows")
     assert running() == before and before[0][2] == "healthy"
@@ -83,16 +83,16 @@ def test_database_backed_up_during_writes_is_restored_consistently(site: Site, t
     assert running() == before
     apply(1)
 
-    refusal = site.cli("volume", "restore", "rows", "--replace", check=False)
+    refusal = site.cli("volumes", "restore", "rows", "--replace", check=False)
     assert refusal.returncode and "stop bank" in refusal.stderr
     site.cli("stop", "bank", "--wait", timeout_s=WAIT_S)
-    site.cli("volume", "restore", "rows", "--replace", "--wait", timeout_s=WAIT_S)
+    site.cli("volumes", "restore", "rows", "--replace", "--wait", timeout_s=WAIT_S)
     site.cli("start", "bank", "--wait", timeout_s=WAIT_S)
     count, total = map(int, sql("select count(*), sum(amount) from money").split("|"))
     assert least < count < most and total == 0
 
     assert "the volume rows is saved" in apply(2, "--backup")
-    listed = site.json("volume", "backups")["Backups"]
+    listed = site.json("volumes", "backups")["Backups"]
     assert [(one["Name"], one["Reason"]) for one in listed] == [("rows", "change"), ("rows", "request")]
     site.cli("stop", "bank", "--wait", timeout_s=WAIT_S)
 
@@ -166,10 +166,10 @@ def test_sleeping_database_wakes_for_its_dump_and_sleeps_again(site: Site, tmp_p
     site.cli("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
     site.cli("exec", "ledger", "db", "--", "sh", "-c", "echo latest > /live/entries")
     wait_for(is_asleep, what="its sleep", timeout_s=WAIT_S)
-    assert "is saved as" in site.cli("volume", "backup", "export", "--wait", timeout_s=WAIT_S).stdout
+    assert "is saved as" in site.cli("volumes", "backup", "export", "--wait", timeout_s=WAIT_S).stdout
     assert is_asleep()
-    site.cli("volume", "restore", "export", "--as", "export-back", "--wait", timeout_s=WAIT_S)
-    site.cli("volume", "sync", "export-back", str(tmp_path / "back"))
+    site.cli("volumes", "restore", "export", "--as", "export-back", "--wait", timeout_s=WAIT_S)
+    site.cli("volumes", "sync", "export-back", str(tmp_path / "back"))
     assert (tmp_path / "back" / "entries").read_text() == "latest\n"
     site.cli("stop", "ledger")
-    assert "is incomplete" in site.cli("volume", "backup", "export", "--wait", timeout_s=WAIT_S).stdout
+    assert "is incomplete" in site.cli("volumes", "backup", "export", "--wait", timeout_s=WAIT_S).stdout

@@ -39,7 +39,7 @@ def test_disk_used_by_volumes_is_not_offered_until_they_are_deleted(small: Site)
     refused = run(small, "other", "600MiB", "true")
     assert refused.returncode != 0
     assert "volumes hold 500" in refused.stderr and "./dms volumes list" in refused.stderr
-    (kept,) = small.json("volume", "list")["Volumes"]
+    (kept,) = small.json("volumes", "list")["Volumes"]
     assert (kept["Name"], kept["MountedBy"]) == ("kept", [])
     # Who reads what is there is not charged with it, for as long as it likes.
     looked_at = "n=0; while [ $n -lt 8 ]; do cat /d/x >/dev/null; n=$((n+1)); sleep 1; done; echo read"
@@ -48,6 +48,6 @@ def test_disk_used_by_volumes_is_not_offered_until_they_are_deleted(small: Site)
     writer = run(small, "kept", "100MiB", "dd if=/dev/zero of=/d/y bs=1M count=200; sleep 600")
     assert writer.returncode != 0
     assert "disk limit" in writer.stderr and "to its volumes" in writer.stderr
-    assert "will be free" in small.cli("volume", "delete", "kept").stdout
+    assert "will be free" in small.cli("volumes", "delete", "kept").stdout
     wait_for(lambda: disk(small, "volumes") == 0, timeout_s=60, what="the room")
     assert run(small, "other", "600MiB", "true").returncode == 0

@@ -22,7 +22,7 @@ def idle(testbed: Bed) -> Bed:
     for site in testbed.sites:
         for row in site.read("/deployments/")["items"]:
             if row["status"] not in {"Completed", "Failed"} and not row.get("site"):
-                site.cli("shutdown", row["id"], "--json", check=False)
+                site.cli("stop", row["id"], "--json", check=False)
     for site in testbed.sites:
         wait_for(functools.partial(is_idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
     return testbed

@@ -87,7 +87,7 @@ def test_killing_any_party_in_any_phase_runs_nothing_twice(
     if phase == "ShuttingDown":
         known = ""
         key = deploy(one, file)["id"]
-        call = ("shutdown", key, "--json")
+        call = ("stop", key, "--json")
     asking = threading.Thread(target=lambda: answers.append(one.cli(*call, check=False)), daemon=True)
     asking.start()
     key, _ = wait_for_phase(one, phase, known)

@@ -109,7 +109,7 @@ def test_postgresql_comes_back_from_its_backup_and_the_lost_volumes_are_kept(
     sql("create table money (what text); insert into money values ('saved')")
     site.cli("exec", "bank", "db", "--", "sh", "-c", "echo saved >/notes/note")
     for name in names:
-        site.cli("volume", "backup", name, "--wait", timeout_s=WAIT_S)
+        site.cli("volumes", "backup", name, "--wait", timeout_s=WAIT_S)
     sql("insert into money values ('too late')")
 
     bed.cli("partition", f"{first.name}|{site.name},{second.name}")
@@ -130,8 +130,8 @@ def test_postgresql_comes_back_from_its_backup_and_the_lost_volumes_are_kept(
     wait_for(lambda: is_ready(first), what="its return", timeout_s=WAIT_S, every_s=1)
     assert runs_on(second) and folders(second) == names
     assert sql("select what from money").splitlines() == ["saved", "afterwards"]
-    site.cli("volume", "backup", "notes", "--wait", timeout_s=WAIT_S)
-    assert {backup["Node"] for backup in site.json("volume", "backups")["Backups"]} == {second.name}
+    site.cli("volumes", "backup", "notes", "--wait", timeout_s=WAIT_S)
+    assert {backup["Node"] for backup in site.json("volumes", "backups")["Backups"]} == {second.name}
 
     # The kept volume is whole: a second database on it has the row that no backup had, and no later one.
     file.write_text(RESCUE.format(image=postgres_image.REFERENCE, kept=kept[0], data=postgres_image.DATA))

@@ -270,9 +270,9 @@ def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
     wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="the next pull in its place")
     goes_on("SELECT last_run_at FROM node_periodictask WHERE name = 'sweep'")
 
-    site.cli("user", "add", other)
+    site.cli("people", "add", other)
     (tmp_path / "small.yaml").write_text(json.dumps(operations.make_ensemble("true", kind="task")))
-    login = ("--url", site.url, "--token", site.json("user", "token", other)["token"])
+    login = ("--url", site.url, "--token", site.json("people", "token", other)["token"])
     theirs = site.json("deploy", "-f", str(tmp_path / "small.yaml"), *login)["id"]
     operations.wait_for_status(site, theirs, "Completed")
 

@@ -124,7 +124,7 @@ def made(site: Site, engine: DockerClient, peer: str, host: str, folder: Path) -
 def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Site) -> None:
     """`lister` is the site whose node runs the services."""
     shop.push("1")
-    shop.site.cli("secret", "set", "KEY", stdin="the first value")
+    shop.site.cli("secrets", "set", "KEY", stdin="the first value")
     shop.write("app/Dockerfile", f"FROM {shop.image}\nLABEL of={shop.name}\n")
     for name in ("both", "gone", "mine"):
         shop.write(f"config/{name}", "1")
@@ -149,7 +149,7 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
 
     # The tag moves on the node, to an image that fails. The secret and the folder change with it.
     shop.push("broken")
-    shop.site.cli("secret", "set", "KEY", stdin="the second value")
+    shop.site.cli("secrets", "set", "KEY", stdin="the second value")
     shop.write("config/mine", "3")
     shop.web = {"pull_policy": "always"}
     shop.apply(code=1)

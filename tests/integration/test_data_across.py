@@ -35,7 +35,7 @@ def files_of(site, name):
 
 
 def fill(site, *words, **more):
-    return site.cli("volume", "fill", *words, timeout_s=300, **more)
+    return site.cli("volumes", "fill", *words, timeout_s=300, **more)
 
 
 def test_download_resumes_after_a_break_and_reaches_private_addresses_only_if_allowed(idle):
@@ -51,7 +51,7 @@ def test_download_resumes_after_a_break_and_reaches_private_addresses_only_if_al
 
 def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle):
     home = idle.sites[0]
-    home.cli("secret", "set", "HUB", stdin=TOKEN)
+    home.cli("secrets", "set", "HUB", stdin=TOKEN)
     with run_hub(beside(home)) as server:
         words = ("tiny", "hf://lab/tiny@v1", "--endpoint", server.url, "--no-firewall", "--own-machines")
         refused = fill(home, *words, check=False)
@@ -65,7 +65,7 @@ def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle):
 
 def test_s3_download_fetches_only_objects_under_the_prefix(idle, tmp_path):
     home, (key_id, key) = idle.sites[0], S3_KEYS.values()
-    home.cli("secret", "set", "S3", stdin=f"{key_id}:{key}")
+    home.cli("secrets", "set", "S3", stdin=f"{key_id}:{key}")
     with run_s3_server(tmp_path, beside(home)) as address:
         endpoint = address.removeprefix("s3:").removesuffix("/backups/site")
         client = Minio(endpoint.removeprefix("http://"), access_key=key_id, secret_key=key, secure=False)
@@ -94,9 +94,9 @@ def test_two_people_mount_a_dataset_here_and_on_a_lent_machine_until_it_is_withd
     home, lent, _ = idle.sites
     (tmp_path / "model").mkdir()
     (tmp_path / "model/model.bin").write_bytes(MODEL)
-    home.cli("volume", "sync", str(tmp_path / "model"), "model")
-    home.cli("user", "add", "fay", "--role", "deployer")
-    fay = ("--url", home.url, "--token", home.json("user", "token", "fay")["token"])
+    home.cli("volumes", "sync", str(tmp_path / "model"), "model")
+    home.cli("people", "add", "fay", "--role", "deployer")
+    fay = ("--url", home.url, "--token", home.json("people", "token", "fay")["token"])
 
     def deployed(site, *login, dataset="model"):
         file = reader(tmp_path, site, dataset)
@@ -107,15 +107,15 @@ def test_two_people_mount_a_dataset_here_and_on_a_lent_machine_until_it_is_withd
         assert done.returncode == 0, done.stdout
         return hashlib.md5(MODEL).hexdigest() in home.cli("logs", json.loads(done.stdout)["id"]).stdout
 
-    home.cli("volume", "publish", "model", "--wait")
-    home.cli("volume", "delete", "model")
+    home.cli("volumes", "publish", "model", "--wait")
+    home.cli("volumes", "delete", "model")
     assert loads(home)
     assert list(stored(home, ".datasets").values()) == [len(MODEL)]
     assert "not published to you" in deployed(home, *fay).stdout
     assert "lent machines" in deployed(lent).stdout
     assert not stored(lent, ".dataset-copies")
 
-    home.cli("volume", "audience", "model", "--site", "--lent-machines")
+    home.cli("volumes", "audience", "model", "--site", "--lent-machines")
     assert "has to travel" in home.cli("plan", "-f", reader(tmp_path, lent, "model")).stdout
     assert loads(lent)
     copy = stored(lent, ".dataset-copies")
@@ -127,10 +127,10 @@ def test_two_people_mount_a_dataset_here_and_on_a_lent_machine_until_it_is_withd
 
     running = home.json("deploy", "-f", reader(tmp_path, lent, "model", "sleep 600"), "--yes")["id"]
     wait_for(lambda: get_status(home, running) == "Running", what="a reader", timeout_s=120)
-    home.cli("volume", "withdraw", "model")
+    home.cli("volumes", "withdraw", "model")
     assert "withdrawn" in deployed(home, *fay).stdout
     assert home.cli("exec", running, "--", "wc", "-c", "/data/model.bin").stdout.split()[0] == str(len(MODEL))
-    home.cli("shutdown", running, "--wait")
+    home.cli("stop", running, "--wait")
     wait_for(
         lambda: not (stored(lent, ".dataset-copies") or stored(home, ".datasets")),
         what="the end of the copy and the original",

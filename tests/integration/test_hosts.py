@@ -373,10 +373,10 @@ def test_two_sites_keep_their_work_and_their_trust_and_agree_on_statements(site)
         site.ask(f"{DEPLOYMENT}/shutdown", ID=key)
         site.reached(key, "Completed")
     for key in (theirs, later[1], leased):
-        other.cli("shutdown", key, "--wait")
+        other.cli("stop", key, "--wait")
     leader = site.leader()
-    number = other.json("statement", "close", first.did)["ID"]
-    wait_for(lambda: other.json("statement", "show", number)["State"] == "unpaid", timeout_s=90, every_s=2)
-    signed = {machine.cli("statement", "show", number, "--signed").stdout for machine in (leader, other)}
+    number = other.json("costs", "close", first.did)["ID"]
+    wait_for(lambda: other.json("costs", "show", number)["State"] == "unpaid", timeout_s=90, every_s=2)
+    signed = {machine.cli("costs", "show", number, "--signed").stdout for machine in (leader, other)}
     assert len(signed) == 1
     site.mend()

@@ -147,7 +147,7 @@ def journal(idle: Bed, tmp_path: Path) -> Iterator[Journal]:
         journal.deploy(tmp_path)
         yield journal
     idle.mend()
-    idle.sites[0].cli("shutdown", journal.key, "--wait")
+    idle.sites[0].cli("stop", journal.key, "--wait")
     wait_for(
         lambda: [get_held_resources(site) for site in idle.sites] == before,
         what="empty ledgers",

@@ -113,7 +113,7 @@ def test_the_database_of_a_later_release_is_refused_before_anything_is_written(t
     # What `up` does first, another verb that opens the database, and a backup, which would call itself one of 0.2.0.
     for command in (
         [sys.executable, "-c", SCRIPT],
-        [*VERBS, "user", "list"],
+        [*VERBS, "people", "list"],
         [*VERBS, "backup", str(tmp_path / "saved")],
     ):
         done = run(*command)
@@ -130,7 +130,7 @@ def test_a_home_whose_rows_are_in_postgresql_gets_no_second_database(tmp_path, p
     made = end(begin(tmp_path, DATABASE_URL=postgres_url))
     token = (tmp_path / "secrets" / "cli-token").read_text()
     clean = {name: value for name, value in os.environ.items() if not name.startswith("DATABASE_URL")}
-    command = [sys.executable, "-P", "-m", "dmsweb.cli", "user", "login-link", "--json"]
+    command = [sys.executable, "-P", "-m", "dmsweb.cli", "people", "login-link", "--json"]
     environment = {**clean, "DMS_HOME": str(tmp_path)}
     asked = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
     problem = json.loads(asked.stdout)
@@ -161,7 +161,7 @@ def test_a_command_does_not_migrate_under_a_running_site(tmp_path):
     home = Home(tmp_path)
     write_json(home.path("run", "site.json"), {"did": "did:key:z6Mk", "version": "0.2.0"})
     with take_lock(home):
-        command = [*VERBS, "user", "add", "zoe"]
+        command = [*VERBS, "people", "add", "zoe"]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert "would migrate its database" in done.stderr and "./dms site down" in done.stderr

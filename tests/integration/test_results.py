@@ -46,7 +46,7 @@ def tree(folder: Path) -> dict[bytes, tuple[int, bytes]]:
 def pages(site: BedSite) -> str:
     """Return the text of the pages on which a deployment or a secret is shown."""
     with httpx.Client(base_url=site.url, trust_env=False, timeout=60, follow_redirects=True) as http:
-        link = site.json("user", "login-link")["login_url"]
+        link = site.json("people", "login-link")["login_url"]
         token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', http.get(link).text)
         assert token
         http.post(link, data={"csrfmiddlewaretoken": token[1]}, headers={"Referer": link})
@@ -93,7 +93,7 @@ def test_results_are_returned_and_the_secret_does_not_leak(idle: Bed, tmp_path: 
             assert bool(row["site"]) == (place == "there")
     finally:
         one.cli("drain", "--off")
-        one.cli("secret", "delete", "run.TOKEN.1", "--force")
+        one.cli("secrets", "delete", "run.TOKEN.1", "--force")
     for number, site in enumerate(idle.sites):
         assert VALUE not in pages(site)
         told = [

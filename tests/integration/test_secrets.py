@@ -47,9 +47,9 @@ def ensemble(peer: str) -> dict[str, Any]:
 
 def test_secret_values_reach_only_the_workload(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
-    assert one.cli("secret", "set", "TOKEN", stdin=f"{VALUE}\n").stdout == "TOKEN is stored\n"
+    assert one.cli("secrets", "set", "TOKEN", stdin=f"{VALUE}\n").stdout == "TOKEN is stored\n"
     (tmp_path / "key").write_text(KEY)
-    one.cli("secret", "set", "KEY", "--file", str(tmp_path / "key"))
+    one.cli("secrets", "set", "KEY", "--file", str(tmp_path / "key"))
     for site in (one, two):
         key = deploy(one, write_ensemble(tmp_path, ensemble(get_peer_id(site))))["id"]
         wait_for(lambda key=key: one.json("show", key)["status"] == "Completed", what="its end", timeout_s=60)
@@ -61,13 +61,13 @@ def test_secret_values_reach_only_the_workload(idle: Bed, tmp_path: Path) -> Non
     assert VALUE not in audit and "secret/set" in audit
     for number, site in enumerate((one, two)):
         assert find_leaking_files(site, tmp_path / f"backup{number}") == []
-    one.cli("secret", "delete", "KEY")
-    one.cli("secret", "delete", "TOKEN")
+    one.cli("secrets", "delete", "KEY")
+    one.cli("secrets", "delete", "TOKEN")
 
 
 def test_run_prints_command_output_without_masking_secrets(idle: Bed) -> None:
     one, two, _ = idle.sites
-    one.cli("secret", "set", "TOKEN", stdin=VALUE)
+    one.cli("secrets", "set", "TOKEN", stdin=VALUE)
     command = (
         "run",
         "-e",
@@ -86,14 +86,14 @@ def test_run_prints_command_output_without_masking_secrets(idle: Bed) -> None:
         assert (done.stdout, VALUE in done.stderr) == (f"{VALUE}\ndata\n", True)
     finally:
         one.cli("drain", "--off")
-        one.cli("secret", "delete", "TOKEN", "--force")
+        one.cli("secrets", "delete", "TOKEN", "--force")
 
 
 def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offline(
     idle: Bed, tmp_path: Path
 ) -> None:
     one, two, _ = idle.sites
-    one.cli("secret", "set", "TOKEN", stdin=VALUE)
+    one.cli("secrets", "set", "TOKEN", stdin=VALUE)
     tree = ensemble(get_peer_id(two))
     job = tree["allocations"]["job"] | {"type": "service", "failure_recovery": "one_for_one", "keys": []}
     job["execution"] |= {"cmd": ["sh", "-c", "echo $T; sleep 600"], "environment": ["T=${secret:TOKEN}"]}
@@ -109,7 +109,7 @@ def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offli
 
         (first,) = containers()
         # A new value, which the other site gets with the restart.
-        said = one.cli("secret", "set", "TOKEN", "--restart", stdin=f"{VALUE}-2").stdout
+        said = one.cli("secrets", "set", "TOKEN", "--restart", stdin=f"{VALUE}-2").stdout
         assert "restarting" in said
         wait_for(lambda: containers() not in ([], [first]), what="the restart", timeout_s=60)
         (first,) = containers()
@@ -121,5 +121,5 @@ def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offli
         (second,) = containers()
         assert f"T={VALUE}-2" in second.attrs["Config"]["Env"]
     idle.cli("heal")
-    one.cli("shutdown", key, "--wait")
-    one.cli("secret", "delete", "TOKEN")
+    one.cli("stop", key, "--wait")
+    one.cli("secrets", "delete", "TOKEN")

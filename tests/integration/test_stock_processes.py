@@ -99,7 +99,7 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
     wait_for(
         lambda: "dms_tasks_total{" in site.ask("/dms/node/metrics/get")["Text"], what="the worker's counts"
     )
-    assert site.json("user", "login-link")["login_url"].startswith(f"http://127.0.0.1:{port}/")
+    assert site.json("people", "login-link")["login_url"].startswith(f"http://127.0.0.1:{port}/")
     assert f":{port}" in site.cli("invite").stdout + site.cli("doctor").stdout
     site.cli("backup", str(tmp_path / "saved"))
     assert site.json("restore", str(tmp_path / "saved"), check=False)["title"] == "site runs"

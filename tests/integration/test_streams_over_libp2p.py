@@ -78,10 +78,10 @@ def test_ssh_background_job_survives_until_revocation_and_a_stop_is_explained(
     node = {"allocations": ["web"], "peer": get_peer_id(provider)}
     tree = {"version": "V1", "allocations": {"web": WEB}, "nodes": {"n": node}}
     deployment = deploy(home, write_ensemble(tmp_path, tree))["id"]
-    home.cli("user", "add", "gus", "--role", "deployer")
+    home.cli("people", "add", "gus", "--role", "deployer")
     home.cli("share", deployment, "gus", "--may", "use")
     guest = Computer.of(home, tmp_path)
-    guest.environment |= {"DMS_URL": home.url, "DMS_TOKEN": home.json("user", "token", "gus")["token"]}
+    guest.environment |= {"DMS_URL": home.url, "DMS_TOKEN": home.json("people", "token", "gus")["token"]}
     line = "n=700; sleep ${n}2 & trap '' HUP; echo in; sleep ${n}1"
     with guest.started("ssh", f"{deployment[:12]}.dms", line) as session:
         assert session.stdout.readline() == b"in\n"
@@ -103,15 +103,15 @@ def test_rsync_and_git_work_with_debians_programs(bed: Bed, tmp_path: Path) -> N
     tree = {"version": "V1", "allocations": {"bench": WEB | {"execution": execution}}, "nodes": {"n": node}}
     key = deploy(home, write_ensemble(tmp_path, tree), "--name", "bench")["id"]
     check_rsync_and_git(Computer.of(home, tmp_path), "bench.dms")
-    home.cli("shutdown", key, "--wait")
+    home.cli("stop", key, "--wait")
 
 
 def test_folder_is_synced_to_a_remote_volume_and_back(bed: Bed, echo: str, tmp_path: Path) -> None:
     (tmp_path / "there").mkdir()
     (tmp_path / "there/blob").write_bytes(BLOB)
-    bed.sites[0].cli("volume", "sync", str(tmp_path / "there"), "kept:/synced")
+    bed.sites[0].cli("volumes", "sync", str(tmp_path / "there"), "kept:/synced")
     assert (list_volume_folders(bed.sites[1], "kept")[0] / "synced/blob").read_bytes() == BLOB
-    bed.sites[0].cli("volume", "sync", "kept:/synced", str(tmp_path / "back"))
+    bed.sites[0].cli("volumes", "sync", "kept:/synced", str(tmp_path / "back"))
     assert (tmp_path / "back/blob").read_bytes() == BLOB
 
 

@@ -207,7 +207,7 @@ def test_a_killed_site_finds_its_containers_again_and_a_killed_machine_starts_an
     assert {item["name"]: item for item in testbed.cli("status")["sites"]}["site2"]["engine"]
     assert two.document["did"] == two.did
     one.greet(two)
-    two.cli("shutdown", deployment, check=False)
+    two.cli("stop", deployment, check=False)
 
 
 def test_invalid_testbed_commands_are_refused_with_hints(testbed, tmp_path):

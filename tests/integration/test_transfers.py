@@ -26,7 +26,7 @@ def equal(name: str, *sites: BedSite) -> bool:
 
 
 def copy(person: Person, name: str, *more: str) -> dict[str, Any]:
-    document: dict[str, Any] = json.loads(person.cli("volume", "copy", name, *more, "--json").stdout)
+    document: dict[str, Any] = json.loads(person.cli("volumes", "copy", name, *more, "--json").stdout)
     return document
 
 
@@ -47,7 +47,7 @@ def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_
     fay, gus = (Person.added(here, name, tmp_path) for name in ("fay", "gus"))
     fay.writes("trip", here)
     fill_folder(list_volume_folders(here, "trip")[0])
-    said = fay.cli("volume", "copy", "trip", "--to", there.did, "--wait").stdout
+    said = fay.cli("volumes", "copy", "trip", "--to", there.did, "--wait").stdout
     assert f"`peer: {there.document['peer_id']}`" in said and equal("trip", here, there)
     # Until somebody names the copy, deployments stay with the source.
     assert fay.writes("trip") == (True, ["fay"] * 2)
@@ -59,10 +59,10 @@ def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_
     copy(fay, "trip", *source, "--to", third.did, "--wait")
     assert equal("trip", there, third)
     assert gus.writes("trip", third) == (False, ["gus"])
-    gus.cli("volume", "delete", "trip")
+    gus.cli("volumes", "delete", "trip")
 
     back = (*source, "--to", here.document["peer_id"], "--wait")
-    assert "--replace" in fay.cli("volume", "copy", "trip", *back, check=False).stderr
+    assert "--replace" in fay.cli("volumes", "copy", "trip", *back, check=False).stderr
     assert copy(fay, "trip", *back, "--replace")["SentBytes"] == len("fay\n" * 3)
     assert fay.writes("trip", here) == (True, ["fay"] * 4)
     home = ("--node", here.document["peer_id"])
@@ -98,12 +98,12 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
     idle.cli("slow", "site1-site3", "200")
     key = copy(ida, "big", "--to", third.did)["ID"]
     awaited(ida, key, sent_bytes=True)
-    ida.cli("volume", "cancel", str(key))
+    ida.cli("volumes", "cancel", str(key))
     idle.cli("slow", "site1-site3", "0")
     wait_for(lambda: not list_volume_folders(third, "big"), what="the deletion", timeout_s=90)
     third.ask("/dms/node/quota/set", Identity=here.did, Disk="30MiB")
     try:
-        failed = ida.cli("volume", "copy", "big", "--to", third.did, "--wait", check=False)
+        failed = ida.cli("volumes", "copy", "big", "--to", third.did, "--wait", check=False)
     finally:
         third.ask("/dms/node/quota/set", Identity=here.did, Disk="unlimited")
     assert failed.returncode and "quota" in failed.stderr

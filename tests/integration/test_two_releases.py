@@ -96,7 +96,7 @@ def test_each_release_runs_work_placed_by_the_other(
     # This release meters in both directions, though those before 0.3 sign no statements.
     (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
     assert line["Given"] == (provider == 0)
-    closed = bed.sites[0].cli("statement", "close", bed.sites[1].did, "--json", check=False)
+    closed = bed.sites[0].cli("costs", "close", bed.sites[1].did, "--json", check=False)
     assert ("urn:dms:problem:earlier_release" in closed.stdout) is (release in BEFORE_0_3)
 
 
@@ -188,7 +188,7 @@ def test_job_without_a_disk_size_runs_with_a_fixed_one_at_the_earlier_release(be
 @only_with(V0_2, SOAK_0_1)
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
     ann, _ = check_volumes_stay_apart(*bed.sites, tmp_path)
-    assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
+    assert "can neither show nor delete volumes" in ann.cli("volumes", "delete", "work", check=False).stderr
 
 
 @only_with(V0_2, SOAK_0_1)

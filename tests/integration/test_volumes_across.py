@@ -22,7 +22,7 @@ def test_two_users_have_separate_volumes_at_a_provider(idle: Bed, tmp_path: Path
     # The provider counts both for the site, and learns no name.
     stored = [row for row in there.read("/volumes/")["items"] if row["name"].startswith("work.")]
     assert [row["owner"] for row in stored] == [here.did] * 2
-    ann.cli("volume", "delete", "work")
+    ann.cli("volumes", "delete", "work")
     assert ann.writes("work", there) == (False, ["ann"])
     assert ben.writes("work") == (True, ["ben"] * 3)
 
@@ -36,7 +36,7 @@ def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_pa
     wait_for(lambda: cleo.volumes()["diary"]["missing_at"], what="the loss to be known", timeout_s=120)
     refused = cleo.deploys("diary")
     assert refused["status"] == "Failed" and "volumes delete diary" in refused["reason"]
-    cleo.cli("volume", "delete", "diary")
+    cleo.cli("volumes", "delete", "diary")
     assert cleo.writes("diary", there) == (False, ["cleo"])
 
 
@@ -49,7 +49,7 @@ def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_hom
     assert notes == ["dora"]
     (listed,) = wait_for(dora.volumes, what="the volume to be listed").values()
     assert (listed["site"], listed["deployment_name"], listed["destination"]) == (there.did, "diary", "/data")
-    assert "is mounted by" in dora.cli("volume", "delete", listed["name"], check=False).stderr
+    assert "is mounted by" in dora.cli("volumes", "delete", listed["name"], check=False).stderr
     dora.cli("stop", key, "--wait")
     assert emil.keeps(there)[1] == ["emil"]
     emil.cli("stop", "diary", "--wait")

@@ -35,7 +35,7 @@ def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
         refused = ben.deploys("both")
         assert refused["status"] == "Failed" and "volumes assign both" in refused["reason"]
         assert ben.get(f"/volumes/{ben.volumes()['both']['id']}/files/").status_code == 403
-        assert ben.cli("volume", "assign", "both", "--to", "ben", check=False).returncode
-        old.cli("volume", "assign", "both", "--to", "ann")
+        assert ben.cli("volumes", "assign", "both", "--to", "ben", check=False).returncode
+        old.cli("volumes", "assign", "both", "--to", "ann")
         assert ann.writes("both") == (True, ["ann", "ben", "dora", "ann"])
         assert ben.writes("both", new) == (False, ["ben"])

@@ -108,7 +108,7 @@ def test_container_runs_on_each_named_machine_and_is_managed_from_the_host(site:
         copied = site.host.cli("cp", f"{made['id']}:/tmp/copy", "-").stdout
         assert Path(__file__).read_text() in copied
         wait_for(partial(samples, site, row["id"]), timeout_s=40, what="a sample of its use")
-        site.host.cli("shutdown", made["id"], "--wait")
+        site.host.cli("stop", made["id"], "--wait")
         assert "tick" in site.host.cli("logs", made["id"]).stdout
         assert site.host.json("resources", "--node", node)["allocated"]["ram_bytes"] == 0
 
@@ -123,9 +123,9 @@ def test_freed_capacity_on_a_worker_is_offered_to_the_queue_at_once(site: Machin
         "id"
     ]
     wait_for(lambda: site.host.json("show", waits)["queue_place"], what="the second one in the queue")
-    site.host.cli("shutdown", first, "--wait")
+    site.host.cli("stop", first, "--wait")
     wait_for(lambda: site.host.json("show", waits)["status"] == "Running", what="its turn")
-    site.host.cli("shutdown", waits, "--wait")
+    site.host.cli("stop", waits, "--wait")
 
 
 def test_port_and_volume_on_a_worker_node_are_reached_through_the_site(site: Machines) -> None:
@@ -145,7 +145,7 @@ def test_port_and_volume_on_a_worker_node_are_reached_through_the_site(site: Mac
         assert http.put(files, params={"path": "/new"}, content=b"sent").json() == {"files": 1, "bytes": 4}
         assert http.get(f"{files}content/", params={"path": "/new"}).content == b"sent"
     assert site.host.cli("exec", made["id"], "--", "cat", "/kept/new").stdout == "sent"
-    site.host.cli("shutdown", made["id"], "--wait")
+    site.host.cli("stop", made["id"], "--wait")
 
 
 def test_worker_node_builds_from_uploaded_files_and_returns_results(site: Machines, tmp_path: Path) -> None:
@@ -211,7 +211,7 @@ def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: M
     told = [event["text"] for event in site.host.json("show", made["id"])["events"]]
     assert [text for text in told if "is lost" in text]
     assert [text for text in told if "is back" in text]
-    site.host.cli("shutdown", made["id"], "--wait")
+    site.host.cli("stop", made["id"], "--wait")
 
 
 def test_exit_during_a_node_outage_is_recorded_at_its_return(site: Machines) -> None:
@@ -282,7 +282,7 @@ def test_worker_can_leave_only_when_it_holds_no_resources(site: Machines) -> Non
     busy = site.workers["three"].cli("worker", "leave", check=False)
     assert busy.returncode == 1
     assert "hold resources of this machine" in busy.stderr
-    site.host.cli("shutdown", made["id"], "--wait")
+    site.host.cli("stop", made["id"], "--wait")
     site.workers["three"].cli("worker", "leave")
     left = site.node("three")
     assert (left["state"], left["onboarded"]) == ("offline", False)

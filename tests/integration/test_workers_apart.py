@@ -67,7 +67,7 @@ def mended(bed: Bed) -> Iterator[None]:
     for site in bed.sites:
         for row in site.json("get", "deployments")["items"]:
             if row["status"] not in {"Completed", "Failed"} and not row.get("site"):
-                site.cli("shutdown", row["id"], check=False)
+                site.cli("stop", row["id"], check=False)
     for site in bed.sites:
         wait_for(partial(idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
 
@@ -214,7 +214,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     seen(window, "deployment-back")
     for site, keys in ((one, own), (two, theirs)):
         for key in keys.values():
-            site.cli("shutdown", key, "--wait")
+            site.cli("stop", key, "--wait")
     assert [list_containers(worker, running=False) for worker in bed.workers] == [[], []]
     assert [ledger(bed, worker.name) for worker in bed.workers] == [0, 0]
     # The address is not one of https: the browser says which headers count for nothing there.
@@ -305,15 +305,15 @@ def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, w
     run = tree["allocations"]["box"]["execution"]
     run |= {"cmd": ["sh", "-c", 'echo "is $T"; sleep 600'], "environment": ["T=${secret:TOKEN}"]}
     for site in bed.sites:
-        site.cli("secret", "set", "TOKEN", stdin=value)
+        site.cli("secrets", "set", "TOKEN", stdin=value)
         key = deploy_ensemble(site, json.dumps(tree))
         (box,) = list_containers(worker, key)
         assert f"T={value}" in box.attrs["Config"]["Env"]
         wait_for(lambda site=site, key=key: "is" in site.cli("logs", key).stdout, what="its log")
         assert site.cli("logs", key).stdout == "is ***\n"
-        site.cli("shutdown", key, "--wait")
+        site.cli("stop", key, "--wait")
         assert site.cli("logs", key).stdout == "is ***\n"
-        site.cli("secret", "delete", "TOKEN")
+        site.cli("secrets", "delete", "TOKEN")
     assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
 
 
@@ -343,7 +343,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: V
     key, machine, _ = moving(bed, window)
     bed.cli("kill", machine.name)
     wait_for(lambda: get_node(bed, machine.name)["state"] == "node lost", what="its loss", timeout_s=60)
-    ended = bed.sites[0].cli("shutdown", key, "--wait", check=False)
+    ended = bed.sites[0].cli("stop", key, "--wait", check=False)
     assert ended.returncode == 4
     assert ended.stdout.endswith(f" is asked to stop, {machine.name} not reached yet\n")
     assert bed.sites[0].json("show", key)["status"] == "Completed"

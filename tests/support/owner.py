@@ -29,7 +29,7 @@ def save_node_settings(site: Site, *, location: dict[str, str], allowances: Sequ
 def log_in_as_admin(site: Site) -> Iterator[httpx.Client]:
     """Give a client with the cookies of the site's administrator."""
     with httpx.Client(base_url=site.url, follow_redirects=True, timeout=60, trust_env=False) as browser:
-        submit_form(browser, str(site.json("user", "login-link")["login_url"]), {})
+        submit_form(browser, str(site.json("people", "login-link")["login_url"]), {})
         yield browser
 
 

@@ -25,7 +25,7 @@ class Person:
 
     @classmethod
     def added(cls, site: BedSite, name: str, folder: Path) -> Person:
-        """Make the account by behaviors: `./dms user add` refuses a site of an earlier release."""
+        """Make the account by behaviors: `./dms people add` refuses a site of an earlier release."""
         site.ask("/dms/user/add", Name=name, Role="deployer")
         return cls(site, name, folder, site.ask("/dms/token/new", User=name, Name="test")["Token"])
 

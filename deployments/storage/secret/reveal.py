@@ -75,7 +75,7 @@ class GeneratedSecrets:
 
     @cached_property
     def _secrets(self) -> dict[str, Secret]:
-        # One query reads origin and value, so that a concurrent `secret set` cannot come between them.
+        # One query reads origin and value, so that a concurrent `secrets set` cannot come between them.
         rows = Secret.objects.filter(owner=self._deployment.owner_id, name__in=self._names)
         return {secret.name: secret for secret in rows}
 

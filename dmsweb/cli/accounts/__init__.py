@@ -1,1 +1,1 @@
-"""Verbs about people: `user`, `role`, `team`."""
+"""Verbs about people: `people`, `roles`, `team`."""

@@ -1,4 +1,4 @@
-"""`role`: manages roles, which are named sets of capabilities. These verbs need no running site."""
+"""`roles`: manages roles, which are named sets of capabilities. These verbs need no running site."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dmsweb.cli.accounts.user import invoke_local_or_remote
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 
-role = create_command_group("role", help="Manage roles: named sets of capabilities for accounts.")
+role = create_command_group("roles", help="Manage roles: named sets of capabilities for accounts.")
 
 
 @cli_command("list", help="List the roles with their capabilities.", group=role)

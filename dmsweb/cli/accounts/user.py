@@ -1,4 +1,4 @@
-"""`user`: manages accounts, their roles, login links, API tokens and quotas. Most of these verbs need no running site.
+"""`people`: manages accounts, their roles, login links, API tokens and quotas. Most verbs need no running site.
 
 They invoke behaviors in this process with the identity of the node, so that each call is checked and audited as usual.
 Passwords and login links are written directly to the site's database, because whoever can read that has every right
@@ -29,7 +29,9 @@ from dmsweb.launch.processes.members import list_site_urls
 ADMIN = "admin"
 NAMES = {"MachineUser": "machine_user", "RoleLapse": "role_lapse"}
 
-user = create_command_group("user", help="Manage accounts, their roles, login links, quotas and API tokens.")
+user = create_command_group(
+    "people", help="Manage accounts, their roles, login links, quotas and API tokens."
+)
 
 
 @cli_command("add", help="Create an account and print a login link that works once.", group=user)

@@ -1,4 +1,4 @@
-"""`statement`: shows what sites owe each other, and signs, pays and verifies statements."""
+"""`costs`: shows what sites owe each other, and signs, pays and verifies statements."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from node.pages.rules.states import STATES
 FILE_MAX_BYTES: Final = 8 << 20
 
 statement = create_command_group(
-    "statement", help="Show what this site and others owe each other; sign, pay and verify statements."
+    "costs", help="Show what this site and others owe each other; sign, pay and verify statements."
 )
 site_option = click.option("--site", default="", metavar="NAME", help="Only those with this other site.")
 csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the lines for a spreadsheet.")

@@ -1,4 +1,4 @@
-"""`shutdown`, `cancel`, `stop`, `start`, `restart`, `delete` and `prune`: control deployments, delete ended ones."""
+"""`cancel`, `stop`, `start`, `restart`, `delete` and `prune`: control deployments, delete ended ones."""
 
 from __future__ import annotations
 
@@ -52,15 +52,6 @@ grace_option = click.option(
 def _build_grace_field(grace: float | None) -> dict[str, float]:
     """Return the member for `--grace`. Sites before release 0.4 refuse it."""
     return {} if grace is None else {"GraceSeconds": grace}
-
-
-@cli_command("shutdown", help="Stop a deployment; its logs and its timeline stay.")
-@click.argument("deployment", shell_complete=complete_deployment_names)
-@_wait_option
-@_timeout_option
-def shutdown(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/deployment/shutdown."""
-    _stop_deployment(session, deployment, wait, timeout)
 
 
 @cli_command(

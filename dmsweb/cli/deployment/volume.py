@@ -1,4 +1,4 @@
-"""`volume`: lists volumes with their sizes, shows, copies or deletes one, and says whose one is."""
+"""`volumes`: lists volumes with their sizes, shows, copies or deletes one, and says whose one is."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
 
 volume = create_command_group(
-    "volume",
+    "volumes",
     help="Fill, sync, copy, back up, publish or delete volumes. A named volume stays until somebody deletes it.",
 )
 

@@ -1,4 +1,4 @@
-"""Adds `backup`, `backups` and `restore` to the verbs of `volume`."""
+"""Adds `backup`, `backups` and `restore` to the verbs of `volumes`."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ class NounGroup(DmsGroup):
         return super().parse_args(ctx, args)
 
     def _load_own_group(self) -> click.Group:
-        group = _import_command(COMMANDS[self.noun.own]) if self.noun.own else click.Group()
+        group = _import_command(self.noun.own) if self.noun.own else click.Group()
         assert isinstance(group, click.Group)
         return group
 

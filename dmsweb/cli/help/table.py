@@ -13,7 +13,6 @@ COMMANDS: Final = {
     "apply": "change.apply:apply",
     "array": "array.verbs:array",
     "ask-above": "accounts.price:ask_above",
-    "audit": "rights.audit:audit",
     "autostart": "launch.service:autostart",
     "backup": "launch.backup:backup",
     "backups": "launch.backups:backups",
@@ -81,21 +80,16 @@ COMMANDS: Final = {
     "restart": "deployment.control:restart",
     "restore": "launch.backup:restore",
     "rm": "deployment.control:rm",
-    "role": "accounts.role:role",
     "roles": "accounts.role:role",
     "rollback": "change.versions:rollback",
     "run": "run.run:run",
     "scale": "change.scale:scale",
-    "schedule": "run.schedule:schedule",
-    "secret": "rights.secret:secret",
     "service-token": "port.token:service_token",
     "share": "deployment.share:share",
     "show": "deployment.show:show",
-    "shutdown": "deployment.control:shutdown",
     "ssh": "ssh.verbs:ssh",
     "ssh-config": "ssh.verbs:ssh_config",
     "start": "deployment.control:start",
-    "statement": "cost.statement:statement",
     "stats": "deployment.stats:stats",
     "status": "launch.site:status",
     "stop": "deployment.control:stop",
@@ -111,11 +105,9 @@ COMMANDS: Final = {
     "up": "launch.site:up",
     "upgrade": "launch.service:upgrade",
     "usage": "node.top:top",
-    "user": "accounts.user:user",
     "validate": "deployment.validate:validate",
     "version": "familiar.verbs:version",
     "vm": "vm.machine:vm",
-    "volume": "volume.verbs:volume",
     "wait": "deployment.wait:wait",
     "worker": "launch.worker:worker",
 }
@@ -129,7 +121,7 @@ SERVER_COMMANDS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Noun:
-    """A word of the sidebar. It has the verbs of the group `own`, and the further `verbs`.
+    """A word of the sidebar. It has the verbs of the group at the place `own`, and the further `verbs`.
 
     Alone it runs `default`, which is the verb at the place `listing` if that is given.
     """
@@ -148,9 +140,11 @@ NOUNS: Final = {
         "disconnect subnet ssh-config cp stats wait queue get prune plan validate translate array vm",
         listing="deployment.overview:ls",
     ),
-    "schedules": Noun("List, run, pause, change or delete schedules.", own="schedule"),
-    "volumes": Noun("Fill, sync, copy, back up, publish or delete volumes.", own="volume"),
-    "secrets": Noun("Set, list or delete secrets and logins at registries.", "registry", own="secret"),
+    "schedules": Noun("List, run, pause, change or delete schedules.", own="run.schedule:schedule"),
+    "volumes": Noun("Fill, sync, copy, back up, publish or delete volumes.", own="volume.verbs:volume"),
+    "secrets": Noun(
+        "Set, list or delete secrets and logins at registries.", "registry", own="rights.secret:secret"
+    ),
     "machines": Noun(
         "List the machines of the pool. Offer one, or pool with another site.",
         "invite join connection peers onboard offboard drain capability preferences allow firewall resources hardware "
@@ -160,11 +154,13 @@ NOUNS: Final = {
     "costs": Noun(
         "Show what sites owe each other, and limit what your work may cost.",
         "budget contract ask-above own-machines accept-site",
-        own="statement",
+        own="cost.statement:statement",
         default="month",
     ),
-    "people": Noun("Manage accounts, teams, roles and rights.", "team roles cap key", own="user"),
-    "activity": Noun("Show who did what, and your notices.", "notice", own="audit"),
+    "people": Noun(
+        "Manage accounts, teams, roles and rights.", "team roles cap key", own="accounts.user:user"
+    ),
+    "activity": Noun("Show who did what, and your notices.", "notice", own="rights.audit:audit"),
     "site": Noun(
         "Show whether the site runs. Stop, install, upgrade, back up or restore it.",
         "status down demo autostart install upgrade uninstall backup backups restore storage template logger logout "
@@ -199,17 +195,14 @@ FEATURED_COMMANDS: Final = {
 }
 SIDEBAR: Final = "deployments schedules volumes secrets lending costs usage people activity site"
 FOR_DEVELOPERS: Final = "behaviors actor test bench testbed"
-# Names from earlier releases and from Docker, each with the command that the help teaches in its place.
+# Docker's names, each with the command that the help teaches in its place.
 ALIASES: Final = {
-    "shutdown": "stop",
     "rm": "delete",
     "ls": "deployments list",
     "inspect": "show --json",
     "top": "usage",
-    "role": "people roles",
     "images": "machines image list",
     "pull": "machines image pull",
-    **{noun.own: name for name, noun in NOUNS.items() if noun.own},
 }
 _TAUGHT_SPELLINGS: Final = {
     **{command: f"{name} {command}" for name, noun in NOUNS.items() for command in noun.verbs.split()},
@@ -224,10 +217,8 @@ def spell_command(name: str) -> str:
 
 
 def strip_noun(words: list[str]) -> list[str]:
-    """Return a command line with its name in `COMMANDS`: `onboard` for `machines onboard`, `user` for `people`."""
+    """Return a command line without its noun if it works so, too: `onboard` for `machines onboard`."""
     name, *rest = words
-    if (noun := NOUNS.get(name)) is None:
-        return words
-    if rest and rest[0] in noun.verbs.split():
+    if name in NOUNS and rest and rest[0] in NOUNS[name].verbs.split():
         return rest
-    return [noun.own or name, *rest]
+    return words

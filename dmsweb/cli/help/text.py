@@ -41,8 +41,6 @@ def _iter_entry_keys(ctx: click.Context) -> Iterator[str]:
         ctx = ctx.parent
     for words in (typed, declared):
         yield " ".join(words)
-        if words[1:] and words[0] in NOUNS and typed[1] not in NOUNS[words[0]].verbs.split():
-            yield " ".join([NOUNS[words[0]].own, *words[1:]])
         if words[1:] and words[0] in (*NOUNS, "compose"):
             yield " ".join(words[1:])
 

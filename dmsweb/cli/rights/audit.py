@@ -1,4 +1,4 @@
-"""`audit`: who invoked which behavior, and whether the log is unaltered."""
+"""`activity`: who invoked which behavior, and whether the log is unaltered."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 # The members of an entry from which its sentence is made.
 SENTENCE_FIELDS = ("actor", "path", "outcome", "request", "changes")
 
-audit = create_command_group("audit", help="Show who did what, and check that the log is unaltered.")
+audit = create_command_group("activity", help="Show who did what, and check that the log is unaltered.")
 
 
 def _filter_options(command: Any) -> Any:

@@ -1,4 +1,4 @@
-"""`secret`: stores values that containers get at their start, lists their names and users, and deletes them."""
+"""`secrets`: stores values that containers get at their start, lists their names and users, and deletes them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers
 
 secret = create_command_group(
-    "secret", help="Set, list or delete secrets, which containers get when they start."
+    "secrets", help="Set, list or delete secrets, which containers get when they start."
 )
 team_option = click.option("--team", default="", metavar="ORG/TEAM", help="The secret belongs to this team.")
 

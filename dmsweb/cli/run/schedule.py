@@ -1,4 +1,4 @@
-"""`schedule`, and the options with which `run` and `deploy` make one."""
+"""`schedules`, and the options with which `run` and `deploy` make one."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from node.pages.rules.formats import format_time_span
 from node.pages.rules.states import get_state_label
 
 schedule = create_command_group(
-    "schedule", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
+    "schedules", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
 )
 schedule_argument = click.argument("name")
 

@@ -1,4 +1,4 @@
-"""The verbs of `volume` that publish, list and withdraw datasets."""
+"""The verbs of `volumes` that publish, list and withdraw datasets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`volume fill`: a task that downloads into a volume, on the machine that has it."""
+"""`volumes fill`: a task that downloads into a volume, on the machine that has it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`volume create` and `volume sync`: bring a folder into a volume and back, without a container."""
+"""`volumes create` and `volumes sync`: bring a folder into a volume and back, without a container."""
 
 from __future__ import annotations
 

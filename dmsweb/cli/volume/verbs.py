@@ -1,4 +1,4 @@
-"""The group `volume`. Each of these modules adds its verbs to it."""
+"""The group `volumes`. Each of these modules adds its verbs to it."""
 
 from dmsweb.cli.files.volume_backups import volume
 from dmsweb.cli.volume import dataset, fill, sync

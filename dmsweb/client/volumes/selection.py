@@ -1,4 +1,4 @@
-"""The files that `volume sync` leaves behind, and the links that lead nowhere without them."""
+"""The files that `volumes sync` leaves behind, and the links that lead nowhere without them."""
 
 from __future__ import annotations
 

@@ -277,7 +277,7 @@ def _install_command_and_publish(settings: Mapping[str, str], report: Callable[[
 
 
 def _create_login_link() -> str:
-    completed = places.run_as_service_user(places.CURRENT / "bin" / "dms", "user", "login-link", "--json")
+    completed = places.run_as_service_user(places.CURRENT / "bin" / "dms", "people", "login-link", "--json")
     try:
         return str(json.loads(completed.stdout)["login_url"])
     except (ValueError, KeyError):

@@ -68,8 +68,8 @@ def revoke_token(admin: Visitor) -> None:
 def test_administrator_finds_who_holds_a_port_and_revokes_a_token(window: Visitor) -> None:
     require("docker")
     site = window.site
-    site.cli("user", "add", "port-holder")
-    with make_rest_client(site, site.json("user", "token", "port-holder")["token"]) as holder:
+    site.cli("people", "add", "port-holder")
+    with make_rest_client(site, site.json("people", "token", "port-holder")["token"]) as holder:
         wiki = make_ensemble("echo listening; sleep 600", ports=[{"public": 0, "private": 8080}])
         wiki["metadata"] = {"name": "wiki"}
         submitted = holder.post("/dms/node/deployment/new", json={"Ensemble": json.dumps(wiki)})

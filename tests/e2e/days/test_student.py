@@ -24,16 +24,16 @@ def student(site: Site, browser: Browser) -> Iterator[Visitor]:
     require("docker")
     with open_window(browser, site) as window:
         page = window.page
-        page.goto(site.json("user", "invite", "--role", "deployer")["link"])
+        page.goto(site.json("people", "invite", "--role", "deployer")["link"])
         page.get_by_label("Name", exact=True).fill("student")
         page.get_by_label("Password").fill("a whole day without a shell")
         page.get_by_role("button", name="Create my account").click()
         page.wait_for_selector(".avatar-button")
         yield window
     # Other modules share the site, and an administrator sees this secret but cannot delete it.
-    own = ("--url", site.url, "--token", site.json("user", "token", "student")["token"])
-    for left in site.json("secret", "list", *own)["Secrets"]:
-        site.cli("secret", "delete", left["Name"], "--force", *own)
+    own = ("--url", site.url, "--token", site.json("people", "token", "student")["token"])
+    for left in site.json("secrets", "list", *own)["Secrets"]:
+        site.cli("secrets", "delete", left["Name"], "--force", *own)
 
 
 def begin(window: Visitor, name: str, command: str) -> Page:

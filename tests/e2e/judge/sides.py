@@ -90,7 +90,7 @@ def on_site(engine: APIClient, site: Site, services: list[str]) -> Seen:
         made = {called[name]: engine.inspect_container(row) for name, row in named.items() if name in called}
         return Seen(_facts(made, engine), printed, [item["path"] for item in answer["warnings"]])
     finally:
-        site.cli("shutdown", answer["id"], "--wait", check=False)
+        site.cli("stop", answer["id"], "--wait", check=False)
         site.cli("delete", answer["id"], check=False)
 
 

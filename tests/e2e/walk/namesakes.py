@@ -36,10 +36,10 @@ def publish_dataset(walker: Walker, person: Person, name: str) -> None:
     folder = walker.sites.folder / person.name / name
     folder.mkdir()
     (folder / "owner").write_text(f"{person.name}\n")
-    require_done(walker, person, "volume", "create", name, "--node", OWN)
-    require_done(walker, person, "volume", "sync", name, name)
-    require_done(walker, person, "volume", "publish", name, "--site", "--wait")
-    require_done(walker, person, "volume", "delete", name)
+    require_done(walker, person, "volumes", "create", name, "--node", OWN)
+    require_done(walker, person, "volumes", "sync", name, name)
+    require_done(walker, person, "volumes", "publish", name, "--site", "--wait")
+    require_done(walker, person, "volumes", "delete", name)
 
 
 @step(weight=1.5)
@@ -48,7 +48,7 @@ def schedule_with_equal_dataset_names(walker: Walker, reader: Person) -> None:
     stranger = walker.chance.choice([person for person in walker.people if person is not meant])
 
     def run_schedule() -> bool:
-        answer = walker.type(reader, "schedule", "run", name, "--json")
+        answer = walker.type(reader, "schedules", "run", name, "--json")
         if key := answer.done and answer.document["EnsembleID"]:
             check_data_owner(walker, reader, key, meant)
         return bool(key)
@@ -56,13 +56,13 @@ def schedule_with_equal_dataset_names(walker: Walker, reader: Person) -> None:
     publish_dataset(walker, meant, name)
     job = (*OPTIONS, "--dataset", f"{name}:/set", IMAGE, "cat", "/set/owner")
     require_done(walker, reader, "run", "--name", name, "--every", "24h", *job)
-    require_done(walker, reader, "schedule", "pause", name)
+    require_done(walker, reader, "schedules", "pause", name)
     publish_dataset(walker, stranger, name)
     assert run_schedule(), "a dataset of the same name has stopped the schedule"
-    require_done(walker, meant, "volume", "withdraw", name)
+    require_done(walker, meant, "volumes", "withdraw", name)
     assert not run_schedule(), "a schedule has mounted a withdrawn dataset"
-    require_done(walker, reader, "schedule", "delete", name)
-    require_done(walker, stranger, "volume", "withdraw", name)
+    require_done(walker, reader, "schedules", "delete", name)
+    require_done(walker, stranger, "volumes", "withdraw", name)
 
 
 @step(when=lambda person: person.name != OPERATOR)

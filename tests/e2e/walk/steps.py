@@ -208,7 +208,7 @@ def sleep_and_wake(walker: Walker, owner: Person) -> None:
 
     wait_for(sleeps, timeout_s=COMMAND_MAX_S, what="its sleep", every_s=1)
     walker.type(owner, "prune", "--all")
-    deleted = walker.type(owner, "volume", "delete", *named(owner, owner.volume(DATA, project.node)))
+    deleted = walker.type(owner, "volumes", "delete", *named(owner, owner.volume(DATA, project.node)))
     assert not deleted.done, "rule 1: a volume was deleted under work that sleeps"
     for stranger in (who for who in walker.people if not who.may("use", owner)):
         walker.append(stranger, owner)
@@ -310,7 +310,7 @@ def copy(walker: Walker, owner: Person) -> None:
         [(source.name, OTHER[source.node]), (SPARE if source.name == DATA else DATA, source.node)]
     )
     replaces = ("--replace",) * walker.sometimes(0.6)
-    words = ("volume", "copy", *named(owner, source), "--as", name, "--to", node, *replaces, "--json")
+    words = ("volumes", "copy", *named(owner, source), "--as", name, "--to", node, *replaces, "--json")
     allowed = who is owner or (who.oversees(owner) and not replaces)
     if not (answer := walker.type(who, *words, allowed=allowed)).done:
         return
@@ -326,7 +326,7 @@ def copy(walker: Walker, owner: Person) -> None:
 @step(VOLUME + "backup", when=lambda owner: owner.called(DATA), weight=1.5)
 def back_up(walker: Walker, owner: Person) -> None:
     volume = walker.chance.choice(owner.expected(DATA))
-    if (answer := walker.type(owner, "volume", "backup", *named(owner, volume), "--wait", "--json")).done:
+    if (answer := walker.type(owner, "volumes", "backup", *named(owner, volume), "--wait", "--json")).done:
         owner.backups.append(Backup(answer.document["Newest"], volume, volume.rows, volume.unsure))
 
 
@@ -337,7 +337,7 @@ def restore(walker: Walker, owner: Person) -> None:
     name = SPARE if SPARE in how else DATA
     if name == DATA and owner.running and walker.sometimes(0.7):
         stop(walker, owner, owner)
-    words = ("volume", "restore", DATA, "--backup", str(backup.number), *how, "--json")
+    words = ("volumes", "restore", DATA, "--backup", str(backup.number), *how, "--json")
     if not (answer := walker.type(who, *words, allowed=who is owner)).done:
         return
     perhaps_disturb(walker)
@@ -364,20 +364,20 @@ def fetch(walker: Walker, owner: Person) -> None:
 def delete_volume(walker: Walker, owner: Person) -> None:
     who, volume = walker.somebody(owner), walker.chance.choice(owner.volumes)
     allowed = who.may_with_volumes("manage", owner)
-    if walker.type(who, "volume", "delete", *named(owner, volume), allowed=allowed).done:
+    if walker.type(who, "volumes", "delete", *named(owner, volume), allowed=allowed).done:
         forget(owner, volume)
 
 
 @step(VOLUME + "create", when=lambda owner: not owner.called(SPARE), weight=0.7)
 def create_and_sync(walker: Walker, owner: Person) -> None:
     node, row = walker.chance.choice([OWN, PROVIDER]), str(next(walker.numbers))
-    if not walker.type(owner, "volume", "create", SPARE, "--node", node).done:
+    if not walker.type(owner, "volumes", "create", SPARE, "--node", node).done:
         return
     owner.volumes.append(volume := Volume(SPARE, node))
     who = walker.somebody(owner)
     (folder := walker.sites.folder / who.name / f"in{row}").mkdir()
     (folder / "rows").write_text(f"{row}\n")
-    words = ("volume", "sync", folder.name, f"{owner.name}/{SPARE}")
+    words = ("volumes", "sync", folder.name, f"{owner.name}/{SPARE}")
     if walker.type(who, *words, allowed=who.may_with_volumes("use", owner)).done:
         volume.rows = frozenset({row})
 
@@ -386,7 +386,7 @@ def create_and_sync(walker: Walker, owner: Person) -> None:
 def sync_back(walker: Walker, owner: Person) -> None:
     who, volume = walker.chance.choice(walker.people), walker.chance.choice(owner.called(DATA))
     rows = walker.sites.folder / who.name / f"out{next(walker.numbers)}" / "rows"
-    words = ("volume", "sync", f"{owner.name}/{DATA}", str(rows.parent), "--node", volume.node)
+    words = ("volumes", "sync", f"{owner.name}/{DATA}", str(rows.parent), "--node", volume.node)
     if walker.type(who, *words, allowed=who.may_with_volumes("use", owner)).done:
         demand_rows(volume, rows.read_text() if rows.exists() else "")
 
@@ -401,7 +401,7 @@ def demand_rows(volume: Volume, text: str) -> None:
 )
 def publish_mount_and_withdraw(walker: Walker, owner: Person) -> None:
     volume, name = walker.chance.choice(owner.volumes), f"set{next(walker.numbers)}"
-    if not walker.type(owner, "volume", "publish", *named(owner, volume), "--as", name, "--wait").done:
+    if not walker.type(owner, "volumes", "publish", *named(owner, volume), "--as", name, "--wait").done:
         return
     assert not owner.mounts(volume), "rule 3: a volume was published while a service wrote to it"
 
@@ -422,10 +422,10 @@ def publish_mount_and_withdraw(walker: Walker, owner: Person) -> None:
 
     who, audience = walker.chance.choice(walker.people), walker.chance.choice([("--site",), ("--team", TEAM)])
     mount(who, allowed=who is owner)
-    if walker.type(owner, "volume", "audience", name, *audience).done:
+    if walker.type(owner, "volumes", "audience", name, *audience).done:
         perhaps_disturb(walker)
         mount(who, allowed=who is owner or who.in_team or TEAM not in audience)
-    words = ("volume", "withdraw", f"{owner.name}/{name}")
+    words = ("volumes", "withdraw", f"{owner.name}/{name}")
     assert walker.type(who, *words, allowed=who.oversees(owner)).done or walker.type(owner, *words).done
     mount(owner, allowed=False)
 
@@ -477,7 +477,7 @@ def set_schedule(walker: Walker, owner: Person) -> None:
 @step(DEPLOYMENT + "schedule/run", when=lambda owner: owner.schedule, weight=2)
 def run_schedule(walker: Walker, owner: Person, who: Person | None = None, *, deploys: bool = True) -> None:
     who, sites = who or walker.somebody(owner), walker.sites
-    words = ("schedule", "run", f"{owner.name}/{SCHEDULE}", "--json")
+    words = ("schedules", "run", f"{owner.name}/{SCHEDULE}", "--json")
     answer = walker.type(who, *words, allowed=who.may_with_schedule(owner))
     if not answer.done or not (key := answer.document["EnsembleID"]):
         return
@@ -501,7 +501,7 @@ def run_schedule(walker: Walker, owner: Person, who: Person | None = None, *, de
 @step(DEPLOYMENT + "schedule/delete", when=lambda owner: owner.schedule, weight=0.4)
 def delete_schedule(walker: Walker, owner: Person) -> None:
     who = walker.somebody(owner)
-    words = ("schedule", "delete", f"{owner.name}/{SCHEDULE}")
+    words = ("schedules", "delete", f"{owner.name}/{SCHEDULE}")
     if walker.type(who, *words, allowed=who.may_with_schedule(owner)).done:
         owner.schedule = None
 
@@ -560,7 +560,7 @@ def join_or_leave_the_team(walker: Walker, owner: Person) -> None:
 def be_a_viewer_for_a_while(walker: Walker, owner: Person) -> None:
     walker.sites.administer("/dms/user/role", Name=owner.name, Role="viewer")
     run_schedule(walker, owner, walker.people[-1], deploys=False)
-    walker.type(owner, "volume", "delete", DATA, allowed=False)
+    walker.type(owner, "volumes", "delete", DATA, allowed=False)
     walker.sites.administer("/dms/user/role", Name=owner.name, Role=ROLES[owner.name])
 
 

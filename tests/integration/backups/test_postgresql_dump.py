@@ -108,14 +108,14 @@ def test_a_restore_whose_migration_fails_changes_nothing(postgres_spare_url, tmp
         running_site({"DATABASE_URL": postgres_spare_url}, start=False) as site,
         psycopg.connect(postgres_spare_url, autocommit=True) as database,
     ):
-        site.cli("user", "add", "kim")
+        site.cli("people", "add", "kim")
         # The backup has the table of this migration, so applying it again fails.
         database.execute("DELETE FROM django_migrations WHERE app = 'sessions'")
         database.execute(
             "INSERT INTO django_migrations (app, name, applied) VALUES ('auth', '0001_initial', now())"
         )
         site.cli("site", "backup", backup)
-        site.cli("user", "add", "late")
+        site.cli("people", "add", "late")
         refusal = site.cli("site", "restore", backup, "--force", check=False).stderr
         assert 'cannot be migrated to this release: relation "django_session" already exists' in refusal
-        assert "late" in {user["name"] for user in site.json("user", "list")["items"]}
+        assert "late" in {user["name"] for user in site.json("people", "list")["items"]}

@@ -61,13 +61,13 @@ def test_volumes_of_a_paused_service_are_restored_to_a_worker_and_another_site(t
             assert said.count("is saved as backup") == 2
 
             kim.cli(
-                "volume", "restore", f"{name}-one", "--file", "tree/db/table", "--file-as", "table", "--wait"
+                "volumes", "restore", f"{name}-one", "--file", "tree/db/table", "--file-as", "table", "--wait"
             )
             assert describe_folder(one)["table"][:3] == before["db/table"][:3]
             kim.cli("stop", name, "--wait")
             last = (one / "steps").stat().st_size
             for which in ("one", "two"):
-                kim.cli("volume", "restore", f"{name}-{which}", "--replace", "--wait")
+                kim.cli("volumes", "restore", f"{name}-{which}", "--replace", "--wait")
                 kim.get(
                     f"/volumes/{kim.volumes()[f'{name}-{which}']['id']}/files/", path="/"
                 ).raise_for_status()
@@ -80,6 +80,6 @@ def test_volumes_of_a_paused_service_are_restored_to_a_worker_and_another_site(t
             assert find_files_containing(secret, there.home) == []
 
         bed.cli("kill", there.name)
-        assert "far-one is not saved" in kim.cli("volume", "backup", "far-one", "--wait", check=False).stderr
-        kim.cli("volume", "restore", "far-one", "--to", here.document["peer_id"], "--as", "home", "--wait")
+        assert "far-one is not saved" in kim.cli("volumes", "backup", "far-one", "--wait", check=False).stderr
+        kim.cli("volumes", "restore", "far-one", "--to", here.document["peer_id"], "--as", "home", "--wait")
         assert (list_volume_folders(here, "home")[0] / "dump").read_text() == "dumped\n"

@@ -9,7 +9,7 @@ from tests.e2e.browser import Visitor
 
 def sign_up(window: Visitor, name: str, role: str) -> Page:
     """Accept an invitation as somebody who is new here."""
-    window.page.goto(window.site.json("user", "invite", "--role", role)["link"])
+    window.page.goto(window.site.json("people", "invite", "--role", role)["link"])
     window.page.get_by_label("Name").fill(name)
     window.page.get_by_label("Password").fill("a notebook for everybody")
     window.page.get_by_role("button", name="Create my account").click()

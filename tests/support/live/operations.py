@@ -63,7 +63,7 @@ def remove_all_work(site: Site) -> None:
     for row in site.read("/deployments/", limit=1000)["items"]:
         if row["status"] not in TERMINAL:
             # It may end by itself meanwhile, which refuses this.
-            site.cli("shutdown", row["id"], "--wait", check=False)
+            site.cli("stop", row["id"], "--wait", check=False)
     site.ask("/dms/node/deployment/prune", All=True, AllOwners=True)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
         if volume["Name"] != DATASETS_VOLUME:  # it goes with its last dataset

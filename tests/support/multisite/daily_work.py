@@ -84,7 +84,7 @@ def run_daily_work(sites, folder, task_count):
         typed("move", moved, "--to", provider.document["peer_id"], "--wait")
         (rows,) = provider.home.glob("work/volumes/*/rows*/rows")
         wait_patiently(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
-        typed("volume", "backup", "rows", "--wait")
+        typed("volumes", "backup", "rows", "--wait")
 
         typed(
             "deploy",
@@ -93,7 +93,7 @@ def run_daily_work(sites, folder, task_count):
             tree=on(home, make_ensemble("true", kind="task")) | {"schedule": "every 1m"},
         )
         wait_patiently(lambda: query_column(home, SCHEDULED), "a scheduled run")
-        typed("schedule", "delete", "often")
+        typed("schedules", "delete", "often")
         for one in (key, moved):
             call(home, "shutdown", ID=one)
         wait_patiently(lambda: ended([key, moved, apart]), "the end of the services")

@@ -21,8 +21,8 @@ OF_ANOTHER = {
     "--for": "allow",
     "--force": "worker",
     "--key": "cap new",
-    "--node": "volume delete",
-    "--owner": "volume delete",
+    "--node": "volumes delete",
+    "--owner": "volumes delete",
     "--profile": "translate",
     "--pull": "apply",
     "--reset": "apply",
@@ -53,8 +53,8 @@ def test_commands_in_messages_use_the_spelling_of_the_help() -> None:
     ("text", "corrections"),
     [
         ("run ./dms onboard, then ./dms deploy", ["write `machines onboard` for `onboard`"]),
-        ("sudo dms --home /srv user list", ["write `people` for `user`"]),
-        ("`dms shutdown web`", ["write `stop` for `shutdown`"]),
+        ("sudo dms --home /srv team list", ["write `people team` for `team`"]),
+        ("`dms rm web`", ["write `delete` for `rm`"]),
         ("./dms machines onboard uses the dms key", []),
     ],
 )

@@ -1,4 +1,4 @@
-"""`volume sync --dry-run`: the comparison of a sync between two ends that can only be read."""
+"""`volumes sync --dry-run`: the comparison of a sync between two ends that can only be read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`volume sync`: one pass between a folder of a person's computer and one of a volume. That computer leads it."""
+"""`volumes sync`: one pass between a folder of a person's computer and one of a volume. That computer leads it."""
 
 from __future__ import annotations
 

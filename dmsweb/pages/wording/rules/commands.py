@@ -41,7 +41,7 @@ def _build_button_page(action: str, route: str = "deployment") -> CommandPage:
     return CommandPage(ACTIONS[action].word, route, of_deployment=True)
 
 
-# The longest beginning of a command decides. The keys have no noun, like stored hints and those of earlier releases.
+# The longest beginning of a command decides. The keys have a noun only if the command needs it.
 PAGES: Final[Mapping[str, CommandPage | None]] = {
     "show": CommandPage("Overview", "deployment", of_deployment=True),
     "logs": CommandPage("Logs", "deployment-logs", of_deployment=True),
@@ -61,7 +61,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     "start": _build_button_page("start"),
     **_map_commands(_build_button_page("change", "deployment-change"), "apply", "resize"),
     "move": _build_button_page("move", "deployment-move"),
-    **_map_commands(_build_button_page("stop"), "stop", "shutdown"),
+    "stop": _build_button_page("stop"),
     **_map_commands(CommandPage("New deployment", "deployment-new"), "deploy", "plan", "validate"),
     **_map_commands(
         CommandPage("Deployments", "deployments"),
@@ -71,12 +71,14 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
         "prune",
         "array",
     ),
-    "schedule": CommandPage("Schedules", "schedules"),
-    **_map_commands(CommandPage("Volumes", "volumes"), "volume"),
-    **_map_commands(CommandPage("Datasets", "datasets"), "volume datasets", "volume withdraw"),
-    **_map_commands(CommandPage("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
+    "schedules": CommandPage("Schedules", "schedules"),
+    **_map_commands(CommandPage("Volumes", "volumes"), "volumes"),
+    **_map_commands(CommandPage("Datasets", "datasets"), "volumes datasets", "volumes withdraw"),
+    **_map_commands(
+        CommandPage("Backups of volumes", "volumes-backups"), "volumes backups", "volumes restore"
+    ),
     **_map_commands(CommandPage("Images", "images"), "image", "vm image"),
-    **_map_commands(CommandPage("Secrets", "secrets"), "secret", "registry"),
+    **_map_commands(CommandPage("Secrets", "secrets"), "secrets", "registry"),
     **_map_commands(
         CommandPage("Machines", "nodes"),
         "machines",
@@ -89,22 +91,22 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     **_map_commands(CommandPage("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
     **_map_commands(CommandPage("Sites", "peers"), "invite", "join", "peers"),
     "connection": CommandPage("Settings", "settings"),
-    **_map_commands(CommandPage("Costs", "costs"), "statement list"),
+    **_map_commands(CommandPage("Costs", "costs"), "costs list"),
     **_map_commands(CommandPage("Contracts", "contracts"), "contract list"),
     **_map_commands(CommandPage("Budgets", "budgets"), "budget set"),
     **_map_commands(CommandPage("Lending", "lending"), "lending"),
     **_map_commands(CommandPage("Where my work runs", "work-places"), "own-machines", "accept-site"),
     **_map_commands(CommandPage("Messages", "messages"), "peers outgoing"),
-    **_map_commands(CommandPage("People", "people"), "user", "role", "roles"),
+    **_map_commands(CommandPage("People", "people"), "people", "roles"),
     **_map_commands(CommandPage("Teams", "teams"), "team"),
     **_map_commands(CommandPage("Notices", "notices"), "notice"),
-    **_map_commands(CommandPage("API tokens", "tokens"), "user token"),
+    **_map_commands(CommandPage("API tokens", "tokens"), "people token"),
     **_map_commands(CommandPage("Capabilities", "capabilities"), "cap"),
     **_map_commands(
         None, "up", "down", "status", "doctor", "worker", "backup", "translate", "key", "actor", "forward"
     ),
     **_map_commands(
-        None, "exec --url", "volume copy", "volume cancel", "user login-link", "user machine-user"
+        None, "exec --url", "volumes copy", "volumes cancel", "people login-link", "people machine-user"
     ),
     **_map_commands(
         None,

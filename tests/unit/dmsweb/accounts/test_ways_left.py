@@ -160,7 +160,7 @@ def test_demotion_lists_the_grants_that_exceed_the_new_role(here: LocalSite, com
     assign_role(here.person.user, "deployer")
     granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
     number = granted(here, here.person.did, "/dms/node/deployment/new")[1]
-    (way,) = command("user", "role", here.person.user.username, "viewer")["ways"]
+    (way,) = command("people", "role", here.person.user.username, "viewer")["ways"]
     assert (way["Capabilities"], way["Command"]) == (
         ["/dms/node/deployment/new"],
         f"./dms people cap revoke {number}",

@@ -126,13 +126,6 @@ def test_results_response_has_retry_after_only_if_retrying_can_succeed(
     assert ask(f"{allocation}/files/content/?path=/out")[1] == "1"
 
 
-def test_deployment_named_results_stays_reachable_by_url(people: People) -> None:
-    bob = ApiClient(people.bob)
-    key = bob("post", "deployments/", ensemble=TASK, name="results").json()["id"]
-    assert bob("get", "deployments/bob/results/").json()["id"] == key
-    assert bob("patch", "deployments/bob/results/", team="").json()["id"] == key
-
-
 @pytest.mark.parametrize(
     ("path", "fields"),
     [("deployments", {}), ("arrays", {"indices": "0-1"}), ("schedules", {"when": "@daily"})],

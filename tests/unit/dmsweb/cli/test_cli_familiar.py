@@ -165,7 +165,7 @@ def test_the_output_option_gives_json_or_whole_cells(asked, people, capsys) -> N
     assert {"node": "rack-7", "site_name": "lab"} in item["machines"]
 
 
-@pytest.mark.parametrize("words", [[], ["run"], ["volume", "list"], ["compose", "up"]])
+@pytest.mark.parametrize("words", [[], ["run"], ["volumes", "list"], ["compose", "up"]])
 def test_help_with_a_verb_prints_its_help(words: list[str], capsys) -> None:
     assert run([*words, "--help"]) == 0
     expected = capsys.readouterr().out

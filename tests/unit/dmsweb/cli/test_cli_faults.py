@@ -35,7 +35,7 @@ def said(capsys, *arguments, code):
         ("onboard", "--ram", "4", "--disk", "1", "--cpu"),
         ("deploy", "-f", HELLO, "--deadline"),
         ("deploy", "-f", HELLO, "--wait", "--timeout"),
-        ("shutdown", "x", "--wait", "--timeout"),
+        ("stop", "x", "--wait", "--timeout"),
     ],
 )
 def test_non_numeric_value_is_a_usage_error(number, arguments, capsys):

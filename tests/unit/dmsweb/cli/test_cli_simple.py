@@ -54,7 +54,7 @@ def test_command_declaration_matches_the_request_and_response_of_its_behavior(fu
 
 def test_output_message_is_formatted_from_response_and_parameters(site, capsys):
     site.answer = {"Name": "data", "Node": "here", "State": "cancelled"}
-    assert run(["volume", "cancel", "7"]) == 0
+    assert run(["volumes", "cancel", "7"]) == 0
     assert site.asked == [("/dms/node/volume/copy/cancel", {"ID": 7})]
     assert capsys.readouterr().out == "copy 7 to data on here: cancelled\n"
 
@@ -89,7 +89,7 @@ def test_list_prints_a_table_an_empty_message_or_json(site, capsys):
 def test_a_backup_without_a_size_is_listed(site, capsys):
     backup = {"ID": 3, "Name": "data", "Node": "", "OwnerName": "", "CreatedAt": "", "Reason": "request"}
     site.answer = {"Backups": [backup], "Total": 1}
-    assert run(["volume", "backups"]) == 0
+    assert run(["volumes", "backups"]) == 0
     assert capsys.readouterr().out.splitlines()[1].split() == [
         "3",
         "data",

@@ -1,4 +1,4 @@
-"""Which volume `volume sync` and `volume fill` write to."""
+"""Which volume `volumes sync` and `volumes fill` write to."""
 
 from __future__ import annotations
 

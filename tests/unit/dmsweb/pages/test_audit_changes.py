@@ -418,10 +418,10 @@ def test_audit_page_shows_actor_and_action_with_links(people):
 def test_audit_list_command_prints_the_same_sentences_as_the_page(people, command, capsys):
     people.deploy("bob")
     does(people, "/dms/node/deployment/shutdown", "bob", ID="of-bob")
-    assert command("audit", "list")["items"][0]["path"] == "/dms/node/deployment/shutdown"
-    assert run(["audit", "list"]) == 0
+    assert command("activity", "list")["items"][0]["path"] == "/dms/node/deployment/shutdown"
+    assert run(["activity", "list"]) == 0
     short = capsys.readouterr().out
     assert "bob stopped of-bob" in short
     assert "/dms/" not in short
-    assert run(["audit", "list", "--wide"]) == 0
+    assert run(["activity", "list", "--wide"]) == 0
     assert "/dms/node/deployment/shutdown" in capsys.readouterr().out

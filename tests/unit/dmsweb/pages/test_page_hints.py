@@ -32,7 +32,7 @@ def anything(path: str, deployment: str) -> bool:
         ("ask bob to run: ./dms machines allow host_paths /srv", "ask bob to allow it on the page Machines"),
         ("`./dms people list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
         ("ask bob to run: ./dms allow host_paths /srv", "ask bob to allow it on the page Machines"),
-        ("set it: dms secret set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
+        ("set it: dms secrets set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
         ("ask for a new one: ./dms machines invite at that site", "ask for a new one: the page Sites at that site"),
         ("start the site: ./dms up", "start the site: <code>./dms up</code>"),
         ("deploy with --queue", "deploy with “Wait in the queue”"),

@@ -1,4 +1,4 @@
-"""`volume fill` resumes from every source, and replaces only its own unedited files."""
+"""`volumes fill` resumes from every source, and replaces only its own unedited files."""
 
 from __future__ import annotations
 
