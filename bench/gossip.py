@@ -29,10 +29,7 @@ from typing import Any
 import trio
 
 # So many each chooses, and as many choose it: with all others it would be 780 connections in one loop.
-os.environ.setdefault("DMS_P2P_WANTED_MAX", "8")
-# A site replaces one of its connections each minute, which takes 0.2 s of processor time. Forty hosts in one process
-# would do so at the same time as they pass messages on, and the messages would wait.
-os.environ.setdefault("DMS_MEMBER_VIEW_SWAP_S", "3600")
+os.environ.setdefault("DMS_P2P_NEIGHBOURS", "8")
 
 from bench import hosts
 from bench.hosts import Site, Sites, bare, connected, ended, joined, until
@@ -95,7 +92,7 @@ async def _many(measurements: list[Any]) -> None:
 
 
 async def _many_bare(measurements: list[Any]) -> None:
-    async with bare(MANY, NUMBERS.p2p_wanted_max) as made, trio.open_nursery() as nursery:
+    async with bare(MANY, NUMBERS.p2p_neighbours) as made, trio.open_nursery() as nursery:
         came: list[dict[bytes, float]] = [{} for _ in made]
         for number, (_, _, subscription, _) in enumerate(made):
             nursery.start_soon(_hear, subscription, came[number])

@@ -20,8 +20,6 @@ os.environ.setdefault("DMS_GOSSIP_BURST", "20000")
 
 import multiaddr
 import trio
-from libp2p.network.exceptions import SwarmException
-from libp2p.peer.id import ID
 from libp2p.tools.anyio_service import background_trio_service
 
 from capabilities.config.numbers import NUMBERS
@@ -96,11 +94,6 @@ class Site:
         question = {"ask": what, "timeout_s": 10.0} | more
         return (await trio.to_thread.run_sync(lambda: self.control.ask(question, body, timeout_s=10.0)))[0]
 
-    async def states(self) -> dict[str, str]:
-        """Return what it holds each member to be."""
-        rows = (await self.ask("members"))["members"]
-        return {peer: row["state"] for peer, row in rows.items()}
-
     def question(self, to: Site) -> bytes:
         """Return a question to another one, signed."""
         self.nonce += 1
@@ -150,8 +143,6 @@ class Sites:
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
         self.folder, self.nursery = folder, nursery
         self.all: list[Site] = []
-        self._networks: dict[str, Any] = {}
-        self._apart: set[tuple[str, str]] = set()
 
     async def make(self, bootstrap: Sequence[str] = ()) -> Site:
         """Return a host that is up."""
@@ -170,39 +161,9 @@ class Sites:
         self.nursery.start_soon(self._within, site)
         await site.up.wait()
 
-    async def cut(self, here: Sequence[Site], there: Sequence[Site]) -> None:
-        """Take away the links between these and those."""
-        pairs = [(site.peer_id, other.peer_id) for site in here for other in there]
-        self._apart = {*pairs, *((other, site) for site, other in pairs)}
-        for site, other in self._apart:
-            await self._networks[site].close_peer(ID.from_string(other))
-
-    def mend(self) -> None:
-        """Give all links back."""
-        self._apart = set()
-
-    def _built(self, plan: HostSettings) -> Any:
-        """Return the parts of a host, dialling nobody who is cut off."""
-        parts = build_host(plan)
-        network: Any = parts.host.get_network()
-        # All ways of the library to connect end in this method.
-        own, dial = str(parts.host.get_id()), network._dial_addr_single_attempt
-
-        async def dial_addr(address: Any, peer: Any, *more: Any, **options: Any) -> Any:
-            if (own, str(peer)) in self._apart:
-                await trio.sleep(0.1)
-                raise SwarmException("the link is cut")
-            return await dial(address, peer, *more, **options)
-
-        network._dial_addr_single_attempt = dial_addr
-        self._networks[own] = network
-        return parts
-
     async def _within(self, site: Site) -> None:
         assert site.plan
         plan = site.plan
-        loop: Any = main
-        loop.build_host = self._built
         with trio.CancelScope() as site.scope:
             await main.run(
                 plan,
@@ -273,27 +234,20 @@ def ended(scenario: Callable[[list[Any]], Any]) -> Any:
 
 
 async def connected(sites: Sites, count: int) -> list[Site]:
-    """Return so many hosts that hold each other to be alive; all know of the first alone when they start."""
+    """Return so many hosts that have found their neighbours; all know of the first alone when they start."""
     first = await sites.make()
     while len(sites.all) < count:
         # All of them share one loop: some at a time, or their connections wait for each other.
         for _ in range(min(AT_ONCE, count - len(sites.all))):
             await sites.make(first.addresses[:1])
-        everybody = {site.peer_id for site in sites.all}
-        await until(functools.partial(full, sites.all, everybody), 120.0, 1.0)
+        await until(functools.partial(have_neighbours, sites.all), 120.0, 1.0)
     return sites.all
 
 
-async def full(sites: list[Site], everybody: set[str]) -> bool:
-    """Say whether each of these holds all others to be alive, and is connected with as many as it wants."""
-    for site in sites:
-        others = everybody - {site.peer_id}
-        states, linked = await site.states(), (await site.ask("peers"))["peers"]
-        if any(states.get(peer) != "alive" for peer in others):
-            return False
-        if len(others & linked.keys()) < min(len(others), NUMBERS.p2p_wanted_max):
-            return False
-    return True
+async def have_neighbours(sites: list[Site]) -> bool:
+    """Say whether each of these is connected with as many others as it wants."""
+    wanted = min(len(sites) - 1, NUMBERS.p2p_neighbours)
+    return all([len((await site.ask("peers"))["peers"]) >= wanted for site in sites])
 
 
 async def joined(sites: list[Site]) -> bool:

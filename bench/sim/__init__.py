@@ -3,11 +3,7 @@
 This folder is a network of thousands of nodes in one process, in simulated time. Each module says which part is the
 product's own code, and which is modelled.
 
-    loop       the clock: events in order           links     delays, loss, partitions
-    roster     ten thousand tables that share what they know alike
-    members    `node.network.membership` on every node
-    spreading  how news go round, how deaths are noticed
-    healing    a network cut in two, and one whose members come and go
+    loop       the clock: events in order           links     delays
     flooding   `node.network.admission` and `scores` against neighbours that flood
     sybils     one owner of many ids
     asking     bid requests through a modelled mesh, answered by `deployments.placement.bids.rules.sampling`
@@ -17,8 +13,7 @@ product's own code, and which is modelled.
     hours      all of it, while machines die
 
 Sockets, processor time, the losses of libp2p and databases are not simulated. The median one-way delay is 40 ms, and
-one message in a hundred takes more than 160 ms. Membership and machine failures are separate simulations, because
-placing a node again uses leases and never membership. The same `--seed` gives the same run.
+one message in a hundred takes more than 160 ms. The same `--seed` gives the same run.
 """
 
 from __future__ import annotations

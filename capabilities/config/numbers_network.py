@@ -11,41 +11,6 @@ from dataclasses import dataclass
 class NetworkNumbers:
     """The settings of the open network. `capabilities.config.numbers.Numbers` inherits them."""
 
-    # The members of the open network. Each member sends a claim `member_claim_sends` times, whatever their number. With
-    # 20 % loss, a claim then misses one member in ten million.
-    member_probe_s: float = 1.0
-    member_probe_timeout_s: float = 0.5
-    member_probe_tries: int = 4  # unanswered tries in a row before a member is suspected
-    member_probe_relays: int = 3
-    member_gossip_s: float = 0.2
-    member_eager_s: float = 0.02  # delay before news are passed on
-    member_gossip_fanout: int = 4
-    member_claim_sends: int = 20
-    member_claims_max: int = 24  # in one message
-    member_rumours_max: int = 4_096
-    member_suspicion_factor: float = 4.0  # probe periods, times the logarithm of the number of members
-    member_suspicion_max_factor: float = 6.0  # as long as no other member confirms the suspicion
-    member_confirmations: int = 3
-    member_health_max: int = 8
-    member_sync_s: float = 10.0
-    member_sync_soon_s: float = 1.0  # after a sync that brought news
-    member_heal_s: float = 3.0  # between two tries to reach a member that is gone
-    member_sought_max: int = 5  # members that are gone and dialled anyway; others each time
-    # In a network with more than `p2p_wanted_max` members, each member keeps a view: a random choice of so many others.
-    member_view_tries: int = 8  # not `member_probe_tries`: few others are connected with the member
-    member_view_look_s: float = 5.0
-    member_view_patience_s: float = 30.0  # a member of the view that is not reached for so long is replaced
-    member_view_swap_s: float = 60.0  # between two replacements of members that are reached
-    member_join_retry_s: float = 2.0
-    member_save_s: float = 10.0  # between two writes of the list of members
-    member_goodbye_s: float = 1.0  # for telling some members that this site leaves; a part of `p2p_stop_s`
-    member_mute_s: float = 5.0  # pause for a peer that does not speak the protocol
-    member_gone_kept_s: float = 86_400.0
-    members_max: int = 50_000
-    member_messages_of_peer_per_s: float = 100.0  # faster messages wait
-    member_messages_of_peer_burst: int = 1_000
-    member_sends_waiting_max: int = 256  # for one peer; others are dropped, and sent again later
-
     # Gossip that this site passes on. A bucket counts the messages of a neighbour on a topic, or those of an author.
     gossip_burst: int = 200
     gossip_per_s: float = 50.0
@@ -87,16 +52,6 @@ class NetworkNumbers:
     sample_growth_max: float = 4.0
     sample_wave_s: float = 0.6
 
-    # Connections through a relay (workers/p2p/loop/connections/relays.py).
-    p2p_relay_timeout_s: float = 5.0
-    p2p_relay_reservation_s: float = 3_600.0
-    p2p_relay_circuits_max: int = 64
-    p2p_relay_circuits_of_peer: int = 16
-    p2p_relay_bytes_per_s: float = 1_048_576.0  # of one relayed connection, in each direction
-    p2p_relays_tried_max: int = 3
-    p2p_relay_kept_s: float = 10.0  # after a direct connection was made
-    p2p_direct_again_s: float = 60.0  # between two tries to connect directly to a relayed peer
-
     # The libp2p network, with the original's limits for connections and streams.
     p2p_port: int = 9000
     p2p_start_s: float = 20.0  # for the network worker, when somebody connects to the first other site
@@ -106,9 +61,10 @@ class NetworkNumbers:
     p2p_redial_backoff_max_s: float = 10.0
     p2p_redials_at_first: int = 4  # doubled every second while this host keeps up, and halved if it does not
     p2p_redials_at_once: int = 32  # a silent peer takes one of these places for `p2p_dial_timeout_s`
-    p2p_wanted_max: int = 100  # known sites that are kept connected, and as many members
+    p2p_wanted_max: int = 100  # known sites that are kept connected
     p2p_wanted_look_s: float = 5.0  # between two updates of this choice
-    p2p_give_way_s: float = 5.0  # of two new members, one waits so long for the other to dial first
+    p2p_neighbours: int = 20  # the nearest hosts in the DHT, which are kept connected, too
+    p2p_lookup_s: float = 60.0  # between two searches for them
     p2p_greetings_at_once: int = 8  # hellos to newly connected peers, each in a thread
     p2p_ping_s: float = 10.0
     p2p_ping_timeout_s: float = 5.0
@@ -124,10 +80,9 @@ class NetworkNumbers:
     p2p_files_beside: int = 256  # open files of the network worker that are not connections
     p2p_streams_max: int = 16_384
     # Streams that peers opened, in all and for each peer. The rest is for requests of this site. The limit of a peer is
-    # large enough for its messages, gossip and relayed connections.
+    # large enough for its messages and gossip.
     p2p_streams_in_max: int = 12_288
     p2p_streams_of_peer: int = 128
-    p2p_tunnels_of_peer: int = 96  # terminals, connections to ports and copies of one site
     p2p_stream_window_bytes: int = 1_048_576
     p2p_memory_max_mib: int = 1_024
     p2p_unread_max_bytes: int = 16_777_216  # of one connection; a peer that sends more is disconnected
@@ -157,10 +112,10 @@ class NetworkNumbers:
     p2p_messages_of_peer_per_s: float = 200.0  # messages on streams; faster ones are not read yet
     p2p_messages_of_peer_burst: int = 400
     p2p_gossip_hello_s: float = 30.0
-    # Hellos to everybody by all members together in `p2p_gossip_hello_s`, and as many again because of new connections.
+    # Hellos to everybody by all sites together in `p2p_gossip_hello_s`, and as many again because of new connections.
     p2p_gossip_hellos: int = 300
     p2p_gossip_hello_pause_s: float = 2.0  # between two hellos to everybody because of new connections
-    # This site's answers to broadcasts, and about how many members of a larger network answer a broadcast.
+    # This site's answers to broadcasts, and about how many sites of a larger network answer a broadcast.
     p2p_gossip_replies_per_s: float = 10.0
     p2p_gossip_replies_burst: int = 40
     p2p_gossip_replies_of_all: int = 200

@@ -411,7 +411,6 @@ GROUPS: dict[str, list[Variable]] = {
             "The key of a private network (`/key/swarm/psk/1.0.0/`, base16), which uses TCP only.",
             "`secrets/swarm.key`",
         ),
-        V("DMS_P2P_RELAY", "`off` stops relaying traffic for other sites.", "on"),
     ],
     "Logging": [
         V("DMS_LOG_LEVEL", "The initial [log level](../operating/monitoring.md).", "`INFO`"),

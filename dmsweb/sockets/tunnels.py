@@ -1,8 +1,4 @@
-"""The sockets in the home at which a web process serves the tunnels of other sites, over libp2p and over iroh.
-
-They have only the routes whose ticket or signature is their whole authentication, so a tunnel reaches no page and no
-login.
-"""
+"""The socket in the home at which a web process serves the streams that reach the iroh endpoint."""
 
 from __future__ import annotations
 
@@ -13,18 +9,12 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import uvicorn
-from channels.routing import URLRouter
 from django.conf import settings
 
-from capabilities.rules.refusal import Refusal
-from dmsweb.api.limits import Application, Receive, Scope, Send, send_asgi_refusal
 from dmsweb.sockets.endpoint_routes import serve_endpoint_request
-from dmsweb.sockets.urls import peer_site_urlpatterns
-from workers.iroh import control as iroh_control
-from workers.p2p import control as p2p_control
+from workers.iroh.control import SOCKET, WEB_SOCKETS
 
 GRACE_S = 1
-_routes = URLRouter(peer_site_urlpatterns)
 
 
 class _Server(uvicorn.Server):
@@ -34,32 +24,12 @@ class _Server(uvicorn.Server):
         yield
 
 
-async def _serve_libp2p_request(scope: Scope, receive: Receive, send: Send) -> None:
-    if scope["type"] == "websocket":
-        await _routes(scope, receive, send)
-    else:
-        await send_asgi_refusal(send, Refusal("not_found", "a tunnel carries only WebSockets", status=404))
-
-
 @asynccontextmanager
 async def serve_tunnels() -> AsyncIterator[None]:
-    """Serve at new sockets while the block runs."""
-    async with (
-        _serve_at_socket(_serve_libp2p_request, p2p_control.SOCKET, p2p_control.WEB_SOCKETS),
-        _serve_at_socket(serve_endpoint_request, iroh_control.SOCKET, iroh_control.WEB_SOCKETS),
-    ):
-        yield
-
-
-@asynccontextmanager
-async def _serve_at_socket(
-    application: Application, control_socket: str, pattern: str
-) -> AsyncIterator[None]:
-    """Serve at a socket beside `control_socket`, whose name matches `pattern`."""
-    name = pattern.replace("*", secrets.token_hex(3))
-    path = settings.DMS_HOME.get_socket_path(control_socket).with_name(name)
+    """Serve at a new socket beside the endpoint's while the block runs."""
+    path = settings.DMS_HOME.get_socket_path(SOCKET).with_name(WEB_SOCKETS.replace("*", secrets.token_hex(3)))
     config = uvicorn.Config(
-        application,
+        serve_endpoint_request,
         http="h11",
         lifespan="off",
         log_config=None,

@@ -21,13 +21,9 @@ from node.selectors import (
 
 
 class PeerSerializer(serializers.ModelSerializer[Peer]):
-    """A known site: its own data, and what this site observes of it, as on the pages and in `peers list`.
+    """A known site: its own data, and what this site observes of it, as on the pages and in `peers list`."""
 
-    `state`: alive, suspected, gone or left; without a libp2p host reachable, unreachable or unknown; or blocked.
-    """
-
-    state = serializers.SerializerMethodField(help_text="State of the site.")
-    evidence = serializers.SerializerMethodField(help_text="Reason for the state.")
+    state = serializers.CharField(read_only=True, help_text="reachable, unreachable, unknown or blocked.")
     way = serializers.SerializerMethodField(help_text="https, iroh or libp2p.")
     path = serializers.SerializerMethodField(
         help_text="direct or relayed; empty while the site is not reached."
@@ -36,7 +32,6 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
         source="is_offline", read_only=True, help_text="The site has said that it shuts down."
     )
     used_address = serializers.SerializerMethodField(help_text="Worked last; empty for iroh.")
-    relay = serializers.SerializerMethodField(help_text="Site that relays the connection, if one does.")
     topics = serializers.SerializerMethodField(help_text="Gossip topics in which the site takes part.")
     score = serializers.SerializerMethodField(
         help_text="Gossip score; below -1,000 nothing is published to the site."
@@ -57,10 +52,8 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
             "via",
             "way",
             "path",
-            "relay",
             "state",
             "offline",
-            "evidence",
             "topics",
             "score",
             "blocked_at",
@@ -78,12 +71,6 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
         status: PeerStatus = self.context["look"]().build_peer_status(peer)
         return status
 
-    def get_state(self, peer: Peer) -> str:
-        return self._get_status(peer).state
-
-    def get_evidence(self, peer: Peer) -> str:
-        return self._get_status(peer).evidence
-
     def get_way(self, peer: Peer) -> str:
         return self._get_status(peer).way
 
@@ -92,9 +79,6 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
 
     def get_used_address(self, peer: Peer) -> str:
         return peer.shown_address if peer.used_address else ""
-
-    def get_relay(self, peer: Peer) -> str:
-        return self._get_status(peer).relay
 
     def get_topics(self, peer: Peer) -> list[str]:
         return self._get_status(peer).topics

@@ -31,7 +31,7 @@ from node.peers.rules.invitations import BASE_CAPABILITIES, CAPABILITY_DESCRIPTI
 from node.peers.selectors import topology
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.messages import ROWS, build_outgoing_listing
-from node.peers.selectors.peers import ALL_STATES, build_peer_listing, build_peer_rows
+from node.peers.selectors.peers import STATES, build_peer_listing, build_peer_rows
 from node.peers.selectors.summary import summarize_network
 from node.peers.services.endpoint import is_endpoint_enabled, load_endpoint_settings
 from node.peers.services.peers import list_own_addresses
@@ -70,7 +70,7 @@ def _render_peer_list(request: HttpRequest, status: int = 200, **more: Any) -> H
     query = f"?{request.GET.urlencode()}" if request.GET else ""
     context = {
         "listing": peer_listing,
-        "states": ALL_STATES,
+        "states": list(STATES),
         "live_url": f"{reverse('peers')}{query}",
         "note": request.GET.get("note", "")[:100],
         "node": get_site_node(),

@@ -6,7 +6,7 @@ const query = document.getElementById("topology-q");
 const RING = 130; // between rings, in the drawing's own pixels
 const ROOM = 90; // along a ring, for each site
 const LABELS_MAX = 24; // with more sites, a link shows its round trip only when one points at it
-const SHAPES = { alive: "ellipse", reachable: "ellipse", suspected: "diamond", gone: "octagon", unreachable: "octagon", blocked: "rectangle" };
+const SHAPES = { reachable: "ellipse", unreachable: "octagon", blocked: "rectangle" };
 const places = new Map();
 let drawing = null;
 let moved = false;
@@ -45,7 +45,7 @@ function settle(sites) {
   }
 }
 
-const words = (site) => `${site.name}: ${site.state}${site.banned ? ", banned" : ""}, ${site.rtt_ms == null ? "round trip not measured" : `${site.rtt_ms} ms`}${site.way ? ` by ${site.way}` : ""}${site.relay ? ` through ${site.relay}` : ""}`;
+const words = (site) => `${site.name}: ${site.state}${site.banned ? ", banned" : ""}, ${site.rtt_ms == null ? "round trip not measured" : `${site.rtt_ms} ms`}${site.way ? ` by ${site.way}` : ""}`;
 const short = (name) => (name.length > 18 ? `${name.slice(0, 8)}…${name.slice(-8)}` : name);
 
 function elements(answer) {
@@ -56,7 +56,7 @@ function elements(answer) {
     const { x, y } = places.get(site.id);
     all.push({ group: "nodes", data: { id: site.id, short: short(site.name), seek: `${site.name} ${site.did}`.toLowerCase(), state: site.state, colour: site.colour, url: site.url, words: words(site) }, position: { x, y } });
     if (site.rtt_ms == null) continue;
-    const data = { id: `link-${site.id}`, source: "here", target: site.id, rtt: site.rtt_ms, colour: site.colour, carried: Boolean(site.relay), words: words(site) };
+    const data = { id: `link-${site.id}`, source: "here", target: site.id, rtt: site.rtt_ms, colour: site.colour, carried: site.path === "relayed", words: words(site) };
     if (named) data.label = `${site.rtt_ms < 1 ? "< 1" : Math.round(site.rtt_ms)} ms`;
     all.push({ group: "edges", data });
   }

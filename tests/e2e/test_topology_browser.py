@@ -35,7 +35,7 @@ sys.stdout.write("SEEN" + json.dumps(make_fake_host(create_known_sites(300)).ans
 CY = "document.getElementById('topology')._cyreg.cy"
 WHERE = "[node.id(), Math.round(node.renderedPosition('x')), Math.round(node.renderedPosition('y'))]"
 PLACES = f"{CY}.nodes().map((node) => {WHERE})"
-GONE = f"{CY}.nodes().filter((node) => node.data('state') === 'gone').length"
+BANNED = f"{CY}.nodes().filter((node) => node.data('colour') === 'red').length"
 TABLE_OVER = """
 document.querySelector("#peers table").scrollWidth - document.querySelector("#peers section").clientWidth
 """
@@ -106,15 +106,14 @@ def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
         state = log_in(window)
         page = window.open("/peers/topology/")
         drawn(page, 301)
-        expect(page.locator("#topology-states")).to_contain_text("210 online")
+        expect(page.locator("#topology-states")).to_contain_text("300 online")
         clean(window)
 
         # A change is drawn where the site was: nothing else moves.
         before = page.evaluate(PLACES)
-        one = next(key for key, row in answers["members"].items() if row["state"] == "alive")
-        answers["members"][one]["state"] = "gone"
+        next(iter(answers["score"].values()))["BannedFor"] = 480.0
         page.evaluate(CHANGED)
-        wait_for(lambda: page.evaluate(GONE) == 31, timeout_s=30, what="the change to be drawn")
+        wait_for(lambda: page.evaluate(BANNED) == 28, timeout_s=30, what="the change to be drawn")
         assert page.evaluate(PLACES) == before
 
         page.get_by_role("main").get_by_role("searchbox").fill("lab007")

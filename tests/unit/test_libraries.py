@@ -23,7 +23,6 @@ DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
 # docs/development/contributing.md has the reason for each.
 EXCEPTIONS = {
     "workers/p2p/loop/broadcasts/reader.py",
-    "workers/p2p/loop/connections/hole_punching.py",
     "workers/p2p/loop/connections/peer_limits.py",
     "workers/p2p/loop/dht.py",
 }

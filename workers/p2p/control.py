@@ -29,14 +29,12 @@ from workers.p2p.rules.framing import (
 )
 
 SOCKET = "p2p.sock"
-# Each web process has a socket of this name beside it, at which it serves the tunnels of other sites.
-WEB_SOCKETS = "w-*.sock"
-# After the answer to this question, the connection carries the bytes of a tunnel.
+# After the answer to this question, the connection carries the bytes of a tunnel of the iroh endpoint.
 TUNNEL = "tunnel"
 GRACE_S = 1.0
 HEAD_MAX_BYTES = 1 << 20
 BODY_MAX_BYTES = 4 << 20
-# Lists of all members of a large network. The host is the site's own, so its answers may be long.
+# The scores of all peers of a large network. The host is the site's own, so its answers may be long.
 RESPONSE_MAX_BYTES = 64 << 20
 IDLE_MAX = 32
 
@@ -121,7 +119,7 @@ class HostControlClient:
         raise build_no_host_error("its connections end at once", self._name)
 
     def open_tunnel(self, address: str, timeout_s: float) -> socket.socket:
-        """Return a connection that the host carries to the WebSockets of another site; Refusal if it cannot."""
+        """Return a connection that the iroh endpoint carries to another site; Refusal if it cannot."""
         try:
             link = self._connect()
         except OSError as error:

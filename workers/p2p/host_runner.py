@@ -131,10 +131,7 @@ class HostRunner:
             port=choose_p2p_port(settings.DMS_HOME.path("run", "p2p.port"), self._bind, NUMBERS.p2p_port),
             swarm_key=settings.DMS_HOME.path("secrets", "swarm.key"),
         )
-        home = settings.DMS_HOME
-        return replace(
-            host_settings, scores=home.path("run", "p2p.scores"), members=home.path("run", "p2p.members")
-        )
+        return replace(host_settings, scores=settings.DMS_HOME.path("run", "p2p.scores"))
 
     def _try_take_lease(self, *, running: bool) -> bool:
         """Say whether this process has the lock. While the database does not answer, no host starts and none stops."""

@@ -135,7 +135,7 @@ class SiteCalls:
         except Exception:
             logger.exception("a hello to %s", peer_id)
         finally:
-            # The new peer passes the hello on, so the members behind it learn of this site, too.
+            # The new peer passes the hello on, so the sites behind it learn of this site, too.
             self._hello.schedule()
         return False
 

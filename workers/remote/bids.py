@@ -52,7 +52,7 @@ def collect_remote_bids(
         _request_in_waves(request, peers, request_bids)
         return
     _request_from_all(request, peers, request_bids)
-    if sampling.lacks_bids(request) and (others := _count_unasked_members(peers)):
+    if sampling.lacks_bids(request) and (others := _count_unasked_hosts(peers)):
         _request_from_unknown(request, others)
 
 
@@ -88,13 +88,10 @@ def _request_from_all(
         )
 
 
-def _count_unasked_members(peers: Sequence[Peer]) -> int:
-    """Return the number of members of the network that were not asked."""
+def _count_unasked_hosts(peers: Sequence[Peer]) -> int:
+    """Return the number of connected libp2p hosts that were not asked."""
     requested_ids = {key for peer in peers for key in map_peer_signing_keys(peer)}
-    return len(
-        {peer_id for peer_id, row in host.fetch_network_members().items() if row["state"] == "alive"}
-        - requested_ids
-    )
+    return len(host.fetch_connected_peers().keys() - requested_ids)
 
 
 def _request_from_unknown(request: BidRequest, count: int) -> None:

@@ -1,4 +1,4 @@
-"""WebSockets to other sites: over HTTPS, or through a tunnel of iroh or libp2p."""
+"""WebSockets to other sites: over HTTPS, or through a tunnel of iroh."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.threaded_websockets import ThreadSafeConnection
 from deployments.access.worker_interfaces import OpenFailedError
 from node.peers.rules.addresses import validate_site_url
+from node.peers.rules.delivery import build_no_stream_refusal
 from node.peers.rules.multiaddr import get_transport_name
 from workers.iroh import control as iroh_control
-from workers.p2p import control as p2p_control
 from workers.transport.https import build_site_tls_context, is_plain_http_allowed
 
 CLOSE_TIMEOUT_S: Final = 2.0
@@ -102,8 +102,9 @@ class SiteSocket:
 
     def _prepare_connection(self, place: str) -> tuple[str, WebSocketOptions]:
         site_address, _, pin = place.partition(PIN_MARK)
-        if get_transport_name(site_address) != "https":
-            tunnel = _open_tunnel(site_address, self._timeout_s)
+        if get_transport_name(site_address) == "iroh":
+            endpoint = iroh_control.EndpointClient(settings.DMS_HOME.get_socket_path(iroh_control.SOCKET))
+            tunnel = endpoint.open_tunnel(site_address, self._timeout_s)
             return f"ws://tunnel{self._path}", self._options | WebSocketOptions(sock=tunnel, proxy=None)
         address = validate_site_url(site_address, allow_http=is_plain_http_allowed())
         scheme, _, rest = address.partition("://")
@@ -132,16 +133,11 @@ class SiteSocket:
             _failed_at.pop(place, None)
 
     def _build_unreachable_error(self) -> OpenFailedError:
+        if not self._places:
+            return OpenFailedError.from_refusal(build_no_stream_refusal("the other site"))
         advice = (
             ["a proxy in between must pass WebSockets below /ws/"]
             if "https" in map(get_transport_name, self._places)
             else []
         )
         return OpenFailedError("unreachable", "; ".join([*self._failures, *advice]))
-
-
-def _open_tunnel(address: str, timeout_s: float) -> socket.socket:
-    get_path = settings.DMS_HOME.get_socket_path
-    if get_transport_name(address) == "iroh":
-        return iroh_control.EndpointClient(get_path(iroh_control.SOCKET)).open_tunnel(address, timeout_s)
-    return p2p_control.HostControlClient(get_path(p2p_control.SOCKET)).open_tunnel(address, timeout_s)

@@ -6,7 +6,6 @@ translated to a behavior below the path of the ensemble, so an orchestrator need
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -31,10 +30,7 @@ from node.peers.services.sending import build_peer_destination, invoke_peer
 
 @dataclass(frozen=True, slots=True)
 class RoutedResponse:
-    """The answer of a site, and its addresses for a stream, in the form for transports.
-
-    Those of HTTPS come first, because they are faster. One of libp2p is enough: the host knows the others.
-    """
+    """The answer of a site, and its addresses for a stream, in the form for transports. libp2p has none."""
 
     payload: Mapping[str, Any]
     places: tuple[str, ...]
@@ -98,10 +94,9 @@ def route_to_site(
     to = build_peer_destination(peer)
     response = invoke_peer(to, behavior, request, timeout_s=timeout_s, rounds=2)
     addresses = dict.fromkeys((response.address, *to.addresses))
-    https_and_iroh = (
+    places = tuple(
         append_certificate_pin(address, to.certificate) for address in addresses if not is_multiaddr(address)
     )
-    places = (*https_and_iroh, *itertools.islice(filter(is_multiaddr, addresses), 1))
     return RoutedResponse(response.payload if isinstance(response.payload, dict) else {}, places)
 
 

@@ -25,12 +25,13 @@ from deployments.storage.transfer.incoming import (
 from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Peer, Volume
 from node.pages.live import publish_live_update
+from node.peers.rules.delivery import build_no_stream_refusal
 from node.peers.rules.multiaddr import is_multiaddr
+from node.peers.services.sending import list_peer_addresses
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The first release whose sites send and receive volumes.
 COPY_SINCE: Final = "0.3.0"
-TUNNELS_SINCE: Final = "0.4.0"
 COPY: Final = "workers.tasks.transfers.copy"
 FINISH: Final = "workers.tasks.transfers.finish"
 
@@ -136,9 +137,8 @@ def require_transfer_support(node: Node) -> None:
         runs = f"release {peer.version}" if peer.version else "an earlier release"
         text = f"{peer} runs {runs}, which can neither send nor receive volumes: {COPY_SINCE} can"
         raise Refusal("older_release", text, status=409)
-    if all(map(is_multiaddr, peer.addresses)) and not peer.has_min_release(TUNNELS_SINCE):
-        text = f"{peer} has published no https:// address, and volumes travel over libp2p from {TUNNELS_SINCE} on"
-        raise Refusal("no_https", text, status=409)
+    if (addresses := list_peer_addresses(peer)) and all(map(is_multiaddr, addresses)):
+        raise build_no_stream_refusal(str(peer))
 
 
 def start_final_transfer_pass(transfer: Transfer) -> None:

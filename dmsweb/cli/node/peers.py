@@ -40,8 +40,6 @@ def listing(peer: answers.PeerEntry) -> Cells:
 
 
 def _describe_transport(peer: answers.PeerEntry) -> str:
-    if peer["relay"]:
-        return f"{peer['via']} through {peer['relay']}"
     # A site of an earlier release sends no path.
     return ", ".join(filter(None, (peer["via"], peer.get("path"))))
 

@@ -56,7 +56,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Finished", "circle-check", "green", ("completed",)),
     ("Healthy", "circle-check", "green", ()),
     ("Restarting", "refresh", "orange", ()),
-    ("Not answering", "alert-triangle", "orange", ("node lost", "site lost", "suspected")),
+    ("Not answering", "alert-triangle", "orange", ("node lost", "site lost")),
     ("Unhealthy", "alert-triangle", "orange", ()),
     ("Stop not confirmed", "alert-triangle", "orange", ("unconfirmed",)),
     ("Failed", "circle-x", "red", ()),
@@ -107,7 +107,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Not chosen", "circle-dashed", "grey", ("lost", "not taken")),
     ("No bid", "circle-dashed", "grey", ()),
     # Other sites, invitations and messages.
-    ("Online", "circle-check", "green", ("alive", "reachable")),
+    ("Online", "circle-check", "green", ("reachable",)),
     ("Unreachable", "alert-triangle", "orange", ()),
     ("Left", "circle-dashed", "grey", ()),
     ("Gone", "circle-x", "red", ()),

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Literal, TypedDict
 
 from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.key.rules.did import decode_did_key, encode_did_key
-from capabilities.key.rules.keys import InvalidKeyError, PublicKey
+from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.envelope import Envelope
@@ -24,7 +22,7 @@ from node.models import Peer
 from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import ConnectionStatus
-from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, MemberRow, ScoreRow
+from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, ScoreRow
 from node.peers.selectors.live_status import find_peer_connection
 from node.peers.services import broadcasts, connections, hello, sending
 from node.peers.services import host as network_view
@@ -48,13 +46,10 @@ class PeerEntry(TypedDict):
     did: str
     host: str
     state: str
-    evidence: str
-    state_for_s: float | None
     reach: str
     offline: bool
     via: str
     path: str
-    relay: str
     rtt_ms: float | None
     score: float | None
     last_seen: str | None
@@ -209,28 +204,18 @@ class PeerScoreResponse(Message):
 def build_peer_entry(
     peer: Peer,
     live: ConnectedPeer | None = None,
-    member: MemberRow | None = None,
-    names: Mapping[str, str] = MappingProxyType({}),
     endpoint_connections: Mapping[str, ConnectionStatus] = MappingProxyType({}),
 ) -> PeerEntry:
-    """Return the entry of a known site in the list.
-
-    `live`: its connection, as the libp2p host sees it; `member`: its state as a member of the network; `names`: names
-    of known sites by peer id.
-    """
-    relay = live.get("relay", "") if live else ""
+    """Return the entry of a known site in the list. `live`: its connection, as the libp2p host sees it."""
     connection = find_peer_connection(peer, live, endpoint_connections)
     return {
         "did": peer.did,
         "host": peer.shown_address,
-        "state": member["state"] if member and not peer.blocked_at else peer.state,
-        "evidence": member["evidence"] if member else "",
-        "state_for_s": member["since_s"] if member else None,
+        "state": peer.state,
         "reach": peer.state,
         "offline": peer.is_offline,
         "via": peer.way,
         "path": connection.path,
-        "relay": names.get(relay, relay),
         "rtt_ms": connection.rtt_ms,
         "score": live["score"] if live else None,
         "last_seen": peer.last_seen_at.isoformat() if peer.last_seen_at else None,
@@ -252,30 +237,16 @@ def _describe_peer_error(peer: Peer) -> str:
     return peer.last_error if peer.state == "unreachable" else ""
 
 
-def _load_peer_names(peer_ids: Iterable[str]) -> dict[str, str]:
-    """Return the names of the known sites among these peers, by peer id."""
-    dids = {}
-    for peer_id in peer_ids:
-        with suppress(InvalidKeyError):  # the id of a long key holds only its hash
-            dids[encode_did_key(PublicKey.from_peer_id(peer_id))] = peer_id
-    rows = Peer.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
-    return {dids[did]: name for did, name in rows}
-
-
 @behavior("/dms/node/peers/list", request=PeersListRequest, response=PeersListResponse)
 def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
     """List the sites that are known here, whether they answer, and how they are reached."""
-    live, members = network_view.fetch_connected_peers(), network_view.fetch_network_members()
+    live = network_view.fetch_connected_peers()
     page = Peer.objects.all()[request.offset : request.offset + request.limit]
     ids = {peer: decode_did_key(peer.did).peer_id() for peer in page}
-    names = _load_peer_names(
-        {live[peer_id]["relay"] for peer_id in ids.values() if peer_id in live and live[peer_id]["relay"]}
-    )
     endpoint_connections = read_endpoint_status().connections
     return PeersListResponse(
         peers=[
-            build_peer_entry(peer, live.get(peer_id), members.get(peer_id), names, endpoint_connections)
-            for peer, peer_id in ids.items()
+            build_peer_entry(peer, live.get(peer_id), endpoint_connections) for peer, peer_id in ids.items()
         ],
         total=Peer.objects.count(),
     )

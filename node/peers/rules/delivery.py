@@ -117,3 +117,14 @@ def iter_exception_causes(error: BaseException) -> Iterator[BaseException]:
     while seen is not None:
         yield seen
         seen = seen.__cause__ or seen.__context__
+
+
+def build_no_stream_refusal(site: str) -> Refusal:
+    """Return the refusal for a terminal, a connection or a copy between sites that only libp2p connects."""
+    # The fix is in the detail, because the errors of terminals and copies have no hint.
+    return Refusal(
+        "no_https",
+        f"{site} is reached only over libp2p, which carries no terminals, connections, files or volumes; "
+        f"run `{DMS} machines connection anywhere` on both sites, or give that site an HTTPS address",
+        status=409,
+    )

@@ -9,22 +9,11 @@ class ConnectedPeer(TypedDict):
     """A connected peer. `mesh` has the topics whose messages this host sends to it directly."""
 
     addresses: list[str]
-    relay: str
     rtt_ms: float | None
     connected_s: float
     topics: list[str]
     mesh: list[str]
     score: float
-
-
-class MemberRow(TypedDict):
-    """A member of the network, with the evidence for its state."""
-
-    state: str
-    since_s: float
-    evidence: str
-    seen_s: float | None
-    rtt_ms: float | None
 
 
 class Deed(TypedDict):

@@ -13,7 +13,7 @@ from capabilities.models import Identity
 from node.models import Outgoing, Peer
 from node.peers.rules.addresses import describe_clock_offset
 from node.peers.selectors.agreements import list_third_party_access, load_peer_agreements
-from node.peers.selectors.live_status import MEMBER_STATES, PeerNetworkSnapshot, take_network_snapshot
+from node.peers.selectors.live_status import PeerNetworkSnapshot, take_network_snapshot
 from node.selectors import outgoing_visible_to, peers_visible_to
 
 ROWS = 50
@@ -29,7 +29,6 @@ STATES: dict[str, Q] = {
     "unknown": Q(blocked_at=None, last_seen_at__isnull=True) & ~_FAILED,
     "blocked": Q(blocked_at__isnull=False),
 }
-ALL_STATES = (*MEMBER_STATES, *STATES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +58,8 @@ def build_peer_listing(identity: Identity, params: Mapping[str, str]) -> PeerLis
     if search:
         named = Q(name__icontains=search) | Q(did__icontains=search)
         peers = peers.filter(named | Q(addresses__icontains=search) | Q(version=search))
-    if state in ALL_STATES:
-        peers = filter_peers_by_state(peers, state, snapshot)
+    if state in STATES:
+        peers = peers.filter(STATES[state])
     page = Paginator(peers, ROWS).get_page(params.get("page"))
     counts = outgoing_visible_to(identity).order_by().values_list("state").annotate(count=Count("pk"))
     outgoing_counts = dict(counts)
@@ -68,19 +67,11 @@ def build_peer_listing(identity: Identity, params: Mapping[str, str]) -> PeerLis
         page=page,
         rows=build_peer_rows(identity, list(page.object_list), snapshot),
         search=search,
-        state=state if state in ALL_STATES else "",
+        state=state if state in STATES else "",
         seen=snapshot,
         waiting=outgoing_counts.get(Outgoing.State.WAITING, 0),
         undelivered=outgoing_counts.get(Outgoing.State.UNDELIVERED, 0),
     )
-
-
-def filter_peers_by_state(peers: QuerySet[Peer], state: str, snapshot: PeerNetworkSnapshot) -> QuerySet[Peer]:
-    """Return the sites in `state`. The state of a network member takes precedence over the one in its row."""
-    if state in MEMBER_STATES:
-        return peers.filter(blocked_at=None, did__in=snapshot.list_dids_by_state(state))
-    peers = peers.filter(STATES[state])
-    return peers if state == "blocked" else peers.exclude(did__in=snapshot.list_dids_by_state(*MEMBER_STATES))
 
 
 def build_peer_rows(

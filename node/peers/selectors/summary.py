@@ -32,7 +32,7 @@ REFUSED = {
     "unanswered": "accepted but not answered, because there were too many broadcasts",
 }
 # The order of the states on the page.
-ORDER = ("alive", "reachable", "suspected", "unreachable", "gone", "left", "unknown", "blocked")
+ORDER = ("reachable", "unreachable", "unknown", "blocked")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +53,8 @@ class NetworkSummary:
     seen: PeerNetworkSnapshot
     known: int
     states: list[tuple[str, int]]
-    unknown: int  # members of the network without an agreement with this site
+    unknown: int  # connected libp2p hosts without an agreement with this site
     connected: int
-    relayed: int
     ways: list[tuple[str, int]]
     bans: list[Ban]
     refused: list[tuple[str, int]]
@@ -80,12 +79,8 @@ def summarize_network(identity: Identity) -> NetworkSummary | None:
     )
     snapshot = take_network_snapshot()
     by_id = {convert_did_to_peer_id(peer.did): peer for peer in peers}
-    states: Counter[str] = Counter()
-    transports: Counter[str] = Counter()
-    for peer_id, peer in by_id.items():
-        member = None if peer.blocked_at else snapshot.members.get(peer_id)
-        states[member["state"] if member else peer.state] += 1
-        transports[peer.way or "no address"] += 1
+    states = Counter(peer.state for peer in peers)
+    transports = Counter(peer.way or "no address" for peer in peers)
     counts = host.fetch_gossip_counts()
     refused: Counter[str] = Counter()
     for _, what, count in counts:
@@ -94,13 +89,9 @@ def summarize_network(identity: Identity) -> NetworkSummary | None:
     return NetworkSummary(
         seen=snapshot,
         known=len(peers),
-        states=sorted(
-            states.items(),
-            key=lambda state_count: ORDER.index(state_count[0]) if state_count[0] in ORDER else len(ORDER),
-        ),
-        unknown=sum(member_id not in by_id for member_id in snapshot.members),
+        states=[(state, states[state]) for state in ORDER if states[state]],
+        unknown=sum(peer_id not in by_id for peer_id in snapshot.live),
         connected=len(snapshot.live),
-        relayed=sum(bool(live.get("relay")) for live in snapshot.live.values()),
         ways=sorted(transports.items()),
         bans=list_peer_bans(snapshot, by_id),
         refused=refused.most_common(),

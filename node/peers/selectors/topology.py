@@ -40,7 +40,7 @@ def build_topology_site(peer: Peer, status: PeerStatus, graph: Graph) -> dict[st
         "banned": status.banned_until is not None,
         "rtt_ms": None if rtt_ms is None else round(rtt_ms, 1),
         "way": status.way,
-        "relay": status.relay,
+        "path": status.path,
         "connected": status.connected_since is not None,
         "url": reverse("peer", args=[peer.pk]),
     }

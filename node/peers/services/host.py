@@ -21,7 +21,7 @@ from node.models import NetworkHost, Node, Peer
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.rules.delivery import Unreachable
-from node.peers.rules.host_view import ConnectedPeer, HostState, MemberRow, ScoreRow
+from node.peers.rules.host_view import ConnectedPeer, HostState, ScoreRow
 from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT, is_p2p_enabled
 from node.workers.stopping import sleep_unless_stopping
 
@@ -141,11 +141,6 @@ def read_p2p_host_state() -> HostState:
 def fetch_connected_peers() -> dict[str, ConnectedPeer]:
     """Return what the host knows of the peers to which it is connected, by peer id; nothing where no host runs."""
     return _query_or_default("peers", dict[str, ConnectedPeer]())
-
-
-def fetch_network_members() -> dict[str, MemberRow]:
-    """Return what the host knows of the members of the network, by peer id; nothing where no host runs."""
-    return _query_or_default("members", dict[str, MemberRow]())
 
 
 def fetch_peer_scores() -> dict[str, ScoreRow]:

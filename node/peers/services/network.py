@@ -18,7 +18,7 @@ from node.network.admission import HELLO
 from node.outside import OUTSIDE
 from node.peers.rules.endpoint import is_loopback_address
 from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr
-from node.peers.services import connections, hello, host
+from node.peers.services import connections, hello
 from node.peers.services.peers import issue_own_address_record
 from node.peers.services.sending import resolve_peer_destination
 
@@ -55,17 +55,17 @@ def greet_connected_peer(peer_id: str) -> bool:
 
 
 def is_announcement_due() -> bool:
-    """Say whether this site says hello to everybody this time: in a large network only some members do, by lot."""
-    return random.random() * len(host.fetch_network_members()) < NUMBERS.p2p_gossip_hellos  # noqa: S311 - spreads load
+    """Say whether this site says hello to everybody this time: in a large network only some sites do, by lot."""
+    return random.random() * Peer.objects.count() < NUMBERS.p2p_gossip_hellos  # noqa: S311 - spreads load
 
 
 def compute_announce_pause_s() -> float:
-    """Return for how many seconds a site that has said hello to everybody leaves that to other members."""
-    return NUMBERS.p2p_gossip_hello_s * len(host.fetch_network_members()) / NUMBERS.p2p_gossip_hellos
+    """Return for how many seconds a site that has said hello to everybody leaves that to other sites."""
+    return NUMBERS.p2p_gossip_hello_s * Peer.objects.count() / NUMBERS.p2p_gossip_hellos
 
 
 def publish_hello() -> None:
-    """Publish a hello to all members, which nobody answers. Unreachable where no host runs."""
+    """Publish a hello to all sites, which nobody answers. Unreachable where no host runs."""
     record = issue_own_address_record()
     if OUTSIDE.network is None or not record.addresses:
         return

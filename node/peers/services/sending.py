@@ -148,7 +148,7 @@ def build_peer_destination(peer: Peer, handle: Handle | None = None) -> Destinat
     """Return a known site with its addresses: the one that worked last, then HTTPS, iroh and libp2p."""
     require_agreement_not_ended(peer.did)
     require_not_blocked(peer)
-    ordered = _list_peer_addresses(peer)
+    ordered = list_peer_addresses(peer)
     if not ordered:
         raise Unreachable("address", f"{peer} has published no address")
     plain = [address for address in ordered if not is_multiaddr(address)]
@@ -157,7 +157,8 @@ def build_peer_destination(peer: Peer, handle: Handle | None = None) -> Destinat
     return Destination(handle or Handle.from_did(peer.did), tuple(ordered), peer)
 
 
-def _list_peer_addresses(peer: Peer) -> list[str]:
+def list_peer_addresses(peer: Peer) -> list[str]:
+    """Return the addresses at which a known site may be reached, in the order to try them."""
     if peer.endpoint_key and is_endpoint_enabled():
         addresses = order_with_endpoint(peer.addresses, EndpointAddress(peer.endpoint_key))
         return sorted(addresses, key=lambda address: address != peer.used_address)

@@ -1,4 +1,4 @@
-"""What a libp2p host sees, in place of one: any number of known sites in every state, always the same ones."""
+"""What a libp2p host sees, in place of one: any number of known sites always the same ones."""
 
 from __future__ import annotations
 
@@ -16,8 +16,6 @@ from capabilities.key.rules.keys import KeyType, PrivateKey
 from node.models import NetworkHost, Peer
 from node.outside import OUTSIDE
 
-# Of ten sites: seven are there, and one each suspected, gone and left.
-STATES = ("alive",) * 7 + ("suspected", "gone", "left")
 GOOD = {"deed": "hello_both", "count": 1.0, "worth": 5.0, "why": "it greets, and answers a greeting"}
 BAD = {"deed": "invalid", "count": 1.7, "worth": -2890.0, "why": "messages that are malformed"}
 
@@ -57,17 +55,13 @@ def create_known_sites(count: int) -> list[Peer]:
 
 
 def make_fake_host(peers: list[Peer]) -> FakeP2pHost:
-    """Return a host that sees `peers`: every eleventh is banned, every thirteenth reached through the first."""
-    live, members, scores = {}, {}, {}
-    first = decode_did_key(peers[0].did).peer_id()
+    """Return a host that sees `peers`: seven of ten are connected, and every eleventh is banned."""
+    live, scores = {}, {}
     for n, peer in enumerate(peers):
-        one, state, banned = decode_did_key(peer.did).peer_id(), STATES[n % 10], n % 11 == 10
-        evidence = {"alive": "it answered a probe", "suspected": "no answer to our probe"}.get(state, "")
-        members[one] = {"state": state, "since_s": 60.0 + n, "evidence": evidence, "rtt_ms": 1.0}
-        if state == "alive":
+        one, banned = decode_did_key(peer.did).peer_id(), n % 11 == 10
+        if n % 10 < 7:
             live[one] = {
                 "addresses": [],
-                "relay": first if n % 13 == 12 else "",
                 "rtt_ms": float(peer.rtt_ms or 0),
                 "connected_s": 30.0 + n,
                 "topics": ["/nunet/hello", "/nunet/status"],
@@ -88,7 +82,7 @@ def make_fake_host(peers: list[Peer]) -> FakeP2pHost:
         ["/nunet/status", "rate", 1200],
         ["/nunet/status", "published", 70],
     ]
-    return FakeP2pHost({"peers": live, "members": members, "score": scores, "counts": counts, "dht": []})
+    return FakeP2pHost({"peers": live, "score": scores, "counts": counts, "dht": []})
 
 
 @contextmanager

@@ -9,24 +9,22 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
-from node.network.membership import MembershipProtocol
-from node.network.messages import MemberMessage, OutboundMemberMessage
 from tests.support.services import PATIENCE_S, find_free_port
 from workers.p2p.control import HostControlClient
-from workers.p2p.loop import main, members
+from workers.p2p.loop import main
+from workers.p2p.loop.dht import RoutingOnlyDht
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.port import choose_p2p_port
 from workers.p2p.rules.settings import HostSettings, list_announced_addresses
@@ -156,7 +154,7 @@ class RunningHost:
         self.control.ask({"ask": "publish", "topic": topic, "timeout_s": 10.0}, envelope, timeout_s=10.0)
 
     def look(self, what: str) -> Any:
-        """Return what the host sees: `peers`, `members` and so on. A busy machine may take long over one look."""
+        """Return what the host sees: `peers`, `score` and so on. A busy machine may take long over one look."""
         return next(iter(self.control.ask({"ask": what}, timeout_s=PATIENCE_S)[0].values()))
 
     def peers(self) -> dict[str, Any]:
@@ -218,9 +216,13 @@ def record_results(monkeypatch: Any, place: Any, name: str) -> list[Any]:
     return made
 
 
-def extend_goodbye_timeout(monkeypatch: Any) -> None:
-    """Let hosts wait longer for the answers to their goodbyes, so that a busy machine loses none."""
-    monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, member_goodbye_s=PATIENCE_S / 3))
+def disable_neighbour_search(monkeypatch: Any) -> None:
+    """Let hosts connect only to the peers that they are given, so that nobody passes on a third one's messages."""
+
+    async def find_nobody(_: object) -> list[WantedPeer]:
+        return []
+
+    monkeypatch.setattr(RoutingOnlyDht, "find_neighbours", find_nobody)
 
 
 def is_gossiping(one: RunningHost, other: RunningHost) -> bool:
@@ -257,23 +259,3 @@ def run_hosts(**changes: Any) -> Iterator[Callable[..., RunningHost]]:
             with ExitStack() as stops:
                 for host in reversed(made):
                     stops.callback(host.stop)
-
-
-@contextmanager
-def record_engines(monkeypatch: Any) -> Iterator[list[Any]]:
-    """Give the engines of the hosts that are made, each with a count of the messages it has taken in."""
-    made: list[Any] = []
-
-    class Counted(MembershipProtocol):
-        taken = 0
-
-        def __init__(self, *args: Any, **options: Any) -> None:
-            super().__init__(*args, **options)
-            made.append(self)
-
-        def receive(self, sender: str, message: MemberMessage, now: float) -> list[OutboundMemberMessage]:
-            self.taken += 1
-            return super().receive(sender, message, now)
-
-    monkeypatch.setattr(members, "MembershipProtocol", Counted)
-    yield made

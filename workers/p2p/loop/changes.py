@@ -1,4 +1,4 @@
-"""Tells the site when its peers have changed: members, connections, bans and refused messages."""
+"""Tells the site when its peers have changed: connections, bans and refused messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.connections.failures import LIBP2P_ERRORS
 from workers.p2p.loop.connections.links import LinkManager
-from workers.p2p.loop.members import MembershipService
 from workers.p2p.loop.outside import SiteCallbacks
 
 logger = logging.getLogger(__name__)
@@ -23,10 +22,8 @@ USUAL = frozenset({"published", "accept", "duplicate"})
 class ChangeWatch:
     """Compares the state every `p2p_tell_s` seconds. A change that is undone in between goes unnoticed."""
 
-    def __init__(
-        self, links: LinkManager, gossip: Gossip, members: MembershipService, calls: SiteCallbacks
-    ) -> None:
-        self._links, self._gossip, self._members, self._calls = links, gossip, members, calls
+    def __init__(self, links: LinkManager, gossip: Gossip, calls: SiteCallbacks) -> None:
+        self._links, self._gossip, self._calls = links, gossip, calls
 
     async def run(self) -> None:
         """Tell the site about changes, for ever."""
@@ -45,7 +42,6 @@ class ChangeWatch:
     def _take_snapshot(self) -> Hashable:
         now = time.time()
         return (
-            self._members.changes,
             frozenset(self._links.list_connected_peers()),
             frozenset(
                 row.peer for row in self._gossip.scores.list_scores_to_store(now) if row.is_banned(now)

@@ -8,7 +8,6 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,11 +20,9 @@ from workers.p2p.control import (
     BODY_MAX_BYTES,
     GRACE_S,
     HEAD_MAX_BYTES,
-    TUNNEL,
     encode_control_message,
     serialize_failure,
 )
-from workers.p2p.loop.tunnels import Tunnels, splice_tunnel
 from workers.p2p.rules.framing import FrameError, ReadAhead, read_prefixed_frame
 
 logger = logging.getLogger(__name__)
@@ -36,7 +33,6 @@ BACKLOG = 64
 async def serve_control_socket(
     path: Path,
     handler: RequestHandler,
-    tunnels: Tunnels,
     *,
     task_status: Any = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -51,7 +47,7 @@ async def serve_control_socket(
         try:
             # `serve_listeners` goes on after moments in which this process can open no more files.
             await trio.serve_listeners(
-                functools.partial(_serve_connection, handler, tunnels), [trio.SocketListener(listener)]
+                functools.partial(_serve_connection, handler), [trio.SocketListener(listener)]
             )
         finally:
             # The path may belong to the socket of another host by now.
@@ -59,7 +55,7 @@ async def serve_control_socket(
                 path.unlink()
 
 
-async def _serve_connection(handler: RequestHandler, tunnels: Tunnels, stream: trio.SocketStream) -> None:
+async def _serve_connection(handler: RequestHandler, stream: trio.SocketStream) -> None:
     read = ReadAhead(stream.receive_some).read
     try:
         while True:
@@ -68,30 +64,11 @@ async def _serve_connection(handler: RequestHandler, tunnels: Tunnels, stream: t
                 return
             body = await read_prefixed_frame(read, BODY_MAX_BYTES)
             request = json.loads(head)
-            if request.get("ask") == TUNNEL:
-                await _serve_tunnel(tunnels, stream, str(request["address"]), float(request["timeout_s"]))
-                return
             await stream.send_all(
                 encode_control_message(*await _build_response(request, body or b"", handler))
             )
     except (OSError, trio.BrokenResourceError, FrameError, ValueError) as error:
         logger.debug("a process of this site went away: %s", error)
-
-
-async def _serve_tunnel(tunnels: Tunnels, local: trio.SocketStream, address: str, timeout_s: float) -> None:
-    refusal: Refusal = Unreachable("answer", f"no tunnel within {timeout_s:.0f} s")
-    tunnel = None
-    with trio.move_on_after(timeout_s + GRACE_S / 2):
-        try:
-            tunnel = await tunnels.open(address, timeout_s)
-        except Refusal as error:
-            refusal = error
-    if tunnel is None:
-        await local.send_all(encode_control_message(serialize_failure(refusal)))
-        return
-    with suppress(trio.BrokenResourceError):  # `join` notices it, and closes the tunnel
-        await local.send_all(encode_control_message({}))
-    await splice_tunnel(tunnel, local)
 
 
 async def _build_response(

@@ -17,6 +17,7 @@ from libp2p.records.validator import NamespacedValidator
 
 from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.streams import reset_stream
+from workers.p2p.loop.outside import WantedPeer
 
 PREFIX = "/nunet"
 PROTOCOL = TProtocol(f"{PREFIX}/kad/1.0.0")
@@ -40,6 +41,15 @@ class RoutingOnlyDht(kad_dht.KadDHT):  # type: ignore[misc]  # the library's typ
             validator_changed=True,
         )
         self._open: dict[Any, tuple[str, trio.CancelScope]] = {}
+
+    async def find_neighbours(self) -> list[WantedPeer]:
+        """Ask the network for the peers whose ids are nearest to this host's; return those that have an address."""
+        own, store = self.host.get_id(), self.host.get_peerstore()
+        nearest = await self.peer_routing.find_closest_peers_network(own.to_bytes(), NUMBERS.p2p_neighbours)
+        addressed = set(store.peers_with_addrs())
+        return [
+            WantedPeer(str(peer), tuple(map(str, store.addrs(peer)))) for peer in nearest if peer in addressed
+        ]
 
     async def handle_stream(self, stream: Any) -> None:
         """Answer a peer's questions. When all places are taken, the peer with the most streams loses its oldest."""

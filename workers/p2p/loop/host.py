@@ -5,7 +5,7 @@ These settings differ from the library's defaults:
 * Only Noise and Yamux are allowed: by default a host also accepts connections without encryption.
 * Gossip's limit of ten messages a second and topic is off, because it drops messages silently. `gossip.py` paces them.
 * The queues to each peer and for each subscription hold more than 32 messages: the library drops the rest silently.
-* The window of a stream stays small: one tunnel that nobody reads must not fill the memory of its connection.
+* The window of a stream stays small: one stream that nobody reads must not fill the memory of its connection.
 * The library's own search for connections is off: `links.py` knows which sites matter.
 * Peers may open half of the connections. The library reserves some for this host only together with that search.
 """

@@ -21,12 +21,9 @@ from workers.p2p.loop.actor_protocol import ActorProtocol
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.broadcasts.replies import ReplyCollector, ReplySender
 from workers.p2p.loop.changes import ChangeWatch
-from workers.p2p.loop.connections.hole_punching import HolePuncher
 from workers.p2p.loop.connections.links import LinkManager
-from workers.p2p.loop.connections.relays import CircuitRelay
 from workers.p2p.loop.connections.streams import close_connections
 from workers.p2p.loop.host import HostComponents, build_host, silence_library_logs
-from workers.p2p.loop.members import MembershipService
 from workers.p2p.loop.outside import SiteCallbacks
 from workers.p2p.loop.selectors import (
     build_connected_peer_rows,
@@ -34,7 +31,6 @@ from workers.p2p.loop.selectors import (
     build_score_rows,
     list_observed_addresses,
 )
-from workers.p2p.loop.tunnels import Tunnels
 from workers.p2p.rules.settings import HostSettings
 
 logger = logging.getLogger(__name__)
@@ -48,10 +44,7 @@ class HostLoop:
     links: LinkManager
     messages: ActorProtocol
     gossip: Gossip
-    members: MembershipService
-    punching: HolePuncher
     replies: ReplyCollector
-    tunnels: Tunnels
 
     async def handle_request(self, head: dict[str, Any], body: bytes) -> tuple[dict[str, Any], bytes]:
         """Answer a question of another process of the site."""
@@ -73,8 +66,6 @@ class HostLoop:
             return {}, await self.replies.gather(body, float(head["timeout_s"]))
         if command == "peers":
             return {"peers": build_connected_peer_rows(self.parts, self.links, self.gossip)}, b""
-        if command == "members":
-            return {"members": self.members.build_rows()}, b""
         if command == "observed":
             return {"observed": list_observed_addresses(self.parts)}, b""
         if command == "dht":
@@ -104,59 +95,23 @@ async def run(
     path: Path,
     list_addresses: Callable[[str], tuple[str, ...]],
 ) -> None:
-    """Run the host until it is cancelled or fails. `list_addresses`: returns the addresses that peers are told.
-
-    A cancelled host says goodbye to the members before its connections close.
-    """
+    """Run the host until it is cancelled or fails. `list_addresses`: returns the addresses that peers are told."""
     silence_library_logs()
     # A thread that computes can hold up the loop for this long after each of the loop's system calls.
     sys.setswitchinterval(NUMBERS.p2p_switch_s)
     parts = build_host(host_settings)
     # All handlers exist before a peer can connect: a peer that finds a protocol missing does not ask for it again.
     links = LinkManager(parts, calls, host_settings.bootstrap)
-    addresses = list_addresses(links.own)
-    CircuitRelay(parts.host, links.is_known_site, links.is_direct, carries=host_settings.relay)
-    punching = HolePuncher(parts.host, links.is_known_site)
-    links.on_still_relayed = punching.reset_attempts
-    members = MembershipService(
-        parts, links, host_settings.seed, addresses[0] if addresses else "", host_settings.members
-    )
-    links.members = members.wanted
     gossip, messages = Gossip(parts, calls, host_settings.scores), ActorProtocol(parts, links, calls)
     messages.penalize, messages.get_ban_remaining_s = gossip.penalize, gossip.get_ban_remaining_s
-    links.on_greeted = gossip.credit_hello
-    gossip.reply = ReplySender(messages, members.count_present, gossip.counts).send
-    links.get_ban_remaining_s = members.get_ban_remaining_s = gossip.get_ban_remaining_s
-    replies = ReplyCollector(
-        messages, gossip, lambda: max(members.count_present(), len(links.list_connected_peers()))
-    )
-    loop = HostLoop(
-        parts, links, messages, gossip, members, punching, replies, Tunnels(parts, links, path.parent)
-    )
-    async with trio.open_nursery() as nursery:
-        hosting = trio.CancelScope(shield=True)
-
-        async def run_shielded() -> None:
-            try:
-                with hosting:
-                    await _run_host(
-                        loop, host_settings, calls, path, addresses, lambda: list_addresses(links.own)
-                    )
-            finally:
-                await close_connections(parts.host.get_network())
-
-        nursery.start_soon(run_shielded)
-        try:
-            await trio.sleep_forever()
-        finally:
-            ends_at = trio.current_time() + NUMBERS.member_goodbye_s
-            try:
-                with trio.CancelScope(deadline=ends_at, shield=True):
-                    await members.announce_leaving()
-            except Exception:
-                logger.exception("saying goodbye to the members")
-            finally:
-                hosting.cancel()
+    links.on_greeted, links.get_ban_remaining_s = gossip.credit_hello, gossip.get_ban_remaining_s
+    gossip.reply = ReplySender(messages, links.count_peers, gossip.counts).send
+    replies = ReplyCollector(messages, gossip, lambda: len(links.list_connected_peers()))
+    loop = HostLoop(parts, links, messages, gossip, replies)
+    try:
+        await _run_host(loop, host_settings, calls, path, lambda: list_addresses(links.own))
+    finally:
+        await close_connections(parts.host.get_network())
 
 
 async def _run_host(
@@ -164,17 +119,15 @@ async def _run_host(
     host_settings: HostSettings,
     calls: SiteCallbacks,
     path: Path,
-    addresses: tuple[str, ...],
     list_addresses: Callable[[], tuple[str, ...]],
 ) -> None:
-    parts, links, members = loop.parts, loop.links, loop.members
+    parts, links = loop.parts, loop.links
     listen = [multiaddr.Multiaddr(address) for address in host_settings.listen]
     async with (
         parts.host.run(listen_addrs=listen),
         background_trio_service(parts.pubsub),
         background_trio_service(parts.router),
         background_trio_service(parts.dht),
-        background_trio_service(loop.punching),
         trio.open_nursery() as nursery,
     ):
         if not parts.host.get_network().listeners:
@@ -185,15 +138,15 @@ async def _run_host(
         # Whatever its settings say, the library would dial all peers that it has heard of when a connection ends.
         await parts.host.get_network().auto_connector.stop()
         await parts.pubsub.wait_until_ready()
-        await nursery.start(control.serve_control_socket, path, loop.handle_request, loop.tunnels)
+        await nursery.start(control.serve_control_socket, path, loop.handle_request)
         nursery.start_soon(parts.host.get_peerstore().start_cleanup_task, 60)
         nursery.start_soon(loop.gossip.run)
-        nursery.start_soon(members.run)
+        addresses = list_addresses()
         await trio.to_thread.run_sync(calls.record_addresses, addresses)
         logger.info("the libp2p host listens on %s", ", ".join(addresses))
         nursery.start_soon(links.run)
-        nursery.start_soon(_watch_addresses, addresses, list_addresses, members, calls)
-        nursery.start_soon(ChangeWatch(links, loop.gossip, members, calls).run)
+        nursery.start_soon(_watch_addresses, addresses, list_addresses, calls)
+        nursery.start_soon(ChangeWatch(links, loop.gossip, calls).run)
         stop_watching = links.watch_local_network() if host_settings.mdns else None
         try:
             await trio.sleep_forever()
@@ -205,10 +158,9 @@ async def _run_host(
 async def _watch_addresses(
     before: tuple[str, ...],
     list_addresses: Callable[[], tuple[str, ...]],
-    members: MembershipService,
     calls: SiteCallbacks,
 ) -> None:
-    """Tell the site and the other members whenever this machine's addresses change."""
+    """Tell the site whenever this machine's addresses change."""
     while True:
         await trio.sleep(NUMBERS.p2p_addresses_look_s)
         addresses = list_addresses()
@@ -216,5 +168,4 @@ async def _watch_addresses(
             continue
         before = addresses
         logger.info("the libp2p host is now at %s", ", ".join(addresses))
-        members.announce_address(addresses[0] if addresses else "")
         await trio.to_thread.run_sync(calls.record_addresses, addresses)

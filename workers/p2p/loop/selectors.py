@@ -13,12 +13,11 @@ from node.network.scores import ScoreStatus, classify_score, compute_total_score
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, ScoreRow
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.connections.links import LinkManager
-from workers.p2p.loop.connections.relays import parse_relay_id
 from workers.p2p.loop.host import HostComponents
 
 
 def list_observed_addresses(parts: HostComponents) -> list[list[str]]:
-    """Return for each direct connection: peer id, the peer's address, and this host's address as the peer sees it."""
+    """Return for each connection: peer id, the peer's address, and this host's address as the peer sees it."""
     manager = getattr(parts.host, "_observed_addr_manager", None)
     rows = []
     for _, seen, _, ref in list(manager._conn_observations.values()) if manager else []:
@@ -56,17 +55,14 @@ def build_connected_peer_rows(
     now = trio.current_time()
     return {
         peer_id: {
-            "addresses": addresses,
-            "relay": _get_relay_id(addresses),
+            "addresses": links.list_addresses(peer_id),
             "rtt_ms": links.get_link(peer_id).rtt_ms,
             "connected_s": round(now - links.get_link(peer_id).since, 1),
             "topics": sorted(topics.get(peer_id, [])),
             "mesh": sorted(mesh.get(peer_id, [])),
             "score": round(compute_total_score(gossip.get_score(peer_id), time.time()), 1),
         }
-        for peer_id, addresses in (
-            (peer, links.list_addresses(peer)) for peer in links.list_connected_peers()
-        )
+        for peer_id in links.list_connected_peers()
     }
 
 
@@ -77,12 +73,6 @@ def _group_topics_by_peer(peers_by_topic: Mapping[str, Iterable[Any]]) -> dict[s
         for peer in peers:
             topics.setdefault(str(peer), []).append(topic)
     return topics
-
-
-def _get_relay_id(addresses: list[str]) -> str:
-    """Return the relay of a peer that is connected at these addresses; empty where one of them is direct."""
-    relays = [parse_relay_id(address) for address in addresses]
-    return relays[0] if relays and all(relays) else ""
 
 
 def build_dht_rows(parts: HostComponents) -> list[DhtRow]:

@@ -5,7 +5,6 @@ DMS_P2P_LISTEN     multiaddrs to listen on, with commas; default TCP and QUIC on
 DMS_P2P_ANNOUNCE   multiaddrs that peers are told instead of those
 DMS_P2P_BOOTSTRAP  multiaddrs of the first peers, with /p2p/ at their end (also BOOTSTRAP_PEERS)
 DMS_P2P_MDNS       on or off: find sites on the local network; by default on, except on loopback
-DMS_P2P_RELAY      on (the default) or off: relay connections between sites that cannot reach each other
 DMS_P2P_SWARM_KEY  the file with the key of a private network; default swarm.key in DMS_HOME/secrets
 """
 
@@ -32,8 +31,8 @@ ADDRESSES_MAX = 6
 class HostSettings:
     """The settings of one run of the host.
 
-    `seed`: the seed of the site's Ed25519 key; `psk`: the key of the private network, in hex; `scores`, `members`: the
-    files that store the scores of peers and the members of the network.
+    `seed`: the seed of the site's Ed25519 key; `psk`: the key of the private network, in hex; `scores`: the file that
+    stores the scores of peers.
     """
 
     seed: bytes
@@ -42,9 +41,7 @@ class HostSettings:
     bootstrap: tuple[str, ...] = ()
     mdns: bool = False
     psk: str = ""
-    relay: bool = True
     scores: Path | None = None
-    members: Path | None = None
 
 
 def load_host_settings(
@@ -64,7 +61,6 @@ def load_host_settings(
         or parse_multiaddr_variable(environ, "BOOTSTRAP_PEERS"),
         _is_mdns_enabled(environ.get("DMS_P2P_MDNS", ""), listen),
         psk,
-        environ.get("DMS_P2P_RELAY", "on").strip().lower() not in _OFF,
     )
 
 

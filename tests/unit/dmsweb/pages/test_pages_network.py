@@ -1,4 +1,4 @@
-"""What the pages of peers say of the network: state with evidence, score with reasons, bans, ways, topics."""
+"""What the pages of peers say of the network: state with its reason, score with reasons, bans, ways, topics."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from capabilities.key.rules.did import decode_did_key
-from capabilities.key.rules.keys import PrivateKey
 from node.models import Peer
 from node.outside import OUTSIDE
 from tests.support.node.fake_p2p_host import create_known_sites, install_fake_host, make_fake_host
@@ -35,41 +34,22 @@ def test_table_shows_the_connection_state_of_each_site(people):
     peers = create_known_sites(14)
     with install_fake_host(make_fake_host(peers)):
         page = said(people.client("alice").get("/peers/"))
-    for text in ("Online", "it answered a probe", "since", "connected", "hello, status", "5.0", "1 ms"):
+    for text in ("Online", "it answered at the last try", "connected", "hello, status", "5.0", "1 ms"):
         assert text in row(page, peers[0]), text
-    assert "no answer to our probe" in row(page, peers[7])
-    assert "Not answering" in row(page, peers[7])
     assert "not connected" in row(page, peers[8])
-    assert "Gone" in row(page, peers[8])
     banned = row(page, peers[10])
     for text in ("Banned", "-2890.0", "ends", "messages that are malformed: 2, worth -2890"):
         assert text in banned, text
-    assert "connected through lab000" in row(page, peers[12])
 
 
-def test_table_names_the_site_that_reported_a_member_if_known(people):
-    peers = create_known_sites(2)
-    first, second = (decode_did_key(peer.did).peer_id() for peer in peers)
-    stranger = PrivateKey.generate().public.peer_id()
-    host = make_fake_host(peers)
-    host.answers["members"][first]["evidence"] = f"{second} reports that it is there"
-    host.answers["members"][second]["evidence"] = f"{stranger} reports that it is there"
-    with install_fake_host(host):
-        page = said(people.client("alice").get("/peers/"))
-    assert "lab001 reports that it is there" in row(page, peers[0])
-    assert f"{stranger} reports" in row(page, peers[1])
-
-
-@pytest.mark.parametrize(
-    ("state", "found"), [("alive", 14), ("suspected", 2), ("gone", 2), ("left", 1), ("blocked", 1)]
-)
-def test_table_is_filtered_by_membership_state(people, state, found):
+@pytest.mark.parametrize(("state", "found"), [("reachable", 19), ("blocked", 1)])
+def test_table_is_filtered_by_state(people, state, found):
     peers = create_known_sites(20)
     Peer.objects.filter(pk=peers[9].pk).update(blocked_at=peers[9].last_seen_at)
     with install_fake_host(make_fake_host(peers)):
         client = people.client("alice")
         assert said(client.get(f"/peers/?state={state}")).count('id="peer-') == found
-        assert "Nothing matches" in said(client.get("/peers/?state=reachable"))
+        assert "Nothing matches" in said(client.get("/peers/?state=unreachable"))
 
 
 def test_without_a_libp2p_host_the_table_uses_stored_state_and_explains_why(people, monkeypatch):
@@ -126,7 +106,7 @@ def card(page: str) -> str:
 
 def test_other_sites_page_summarizes_the_network(people):
     peers = create_known_sites(20)
-    stranger = peers[19]
+    stranger = peers[16]
     host = make_fake_host(peers)
     Peer.objects.filter(pk=stranger.pk).delete()
     with install_fake_host(host):
@@ -134,12 +114,10 @@ def test_other_sites_page_summarizes_the_network(people):
         assert 'id="network"' not in said(people.client("bob").get("/peers/"))
     for text in (
         "19 peers",
-        "14 online",
-        "2 not answering",
+        "19 online",
         "and 1 unknown site in the network",
         "19 by libp2p",
         "connected to 14 sites",
-        "1 of them through a relay",
         "4 wrongly signed",
         "1200 beyond its sender&#x27;s rate",
         "4000 accepted",
@@ -153,7 +131,7 @@ def test_other_sites_page_summarizes_the_network(people):
 def test_banned_peer_is_shown_even_if_no_site_is_known(people):
     (flooder,) = create_known_sites(11)[10:]
     host = make_fake_host([*Peer.objects.order_by("pk")])
-    host.answers |= {"members": {}, "peers": {}}
+    host.answers |= {"peers": {}}
     Peer.objects.all().delete()
     with install_fake_host(host):
         page = card(said(people.client("alice").get("/peers/")))
@@ -179,12 +157,11 @@ def test_topology_data_has_the_sites_and_measured_links(people):
     sites = {one["name"]: one for one in drawn["sites"]}
     assert len(sites) == 14
     first = sites["lab000"]
-    assert (first["state"], first["colour"], first["rtt_ms"]) == ("alive", "green", 1.0)
+    assert (first["state"], first["colour"], first["rtt_ms"]) == ("reachable", "green", 1.0)
     assert first["url"] == f"/peers/{peers[0].pk}/"
     assert sites["lab008"]["rtt_ms"] is None
     assert (sites["lab010"]["colour"], sites["lab010"]["banned"]) == ("red", True)
-    assert sites["lab012"]["relay"] == "lab000"
-    for text in ("11 online", "1 not answering", "13 of 14 links measured"):
+    for text in ("14 online", "13 of 14 links measured"):
         assert text in page, text
 
 

@@ -110,9 +110,7 @@ def test_states_have_the_colour_of_their_category():
         ("blue", True)
     }
     assert {get_state_display(name).colour for name in ("Running", "Completed")} == {"green"}
-    assert {
-        get_state_display(name).colour for name in ("restarting", "draining", "suspected", "node lost")
-    } == {"orange"}
+    assert {get_state_display(name).colour for name in ("restarting", "draining", "node lost")} == {"orange"}
     assert {get_state_display(name).colour for name in ("Failed", "refused")} == {"red"}
     assert {get_state_display(name).colour for name in ("waiting", "queued", "something new")} == {"grey"}
 

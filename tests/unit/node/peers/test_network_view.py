@@ -50,5 +50,5 @@ def test_libp2p_host_that_just_stopped_is_not_a_server_error(monkeypatch: pytest
 @pytest.mark.parametrize(("pinged", "told"), [(4.0, 4.0), (None, 90.0)])
 def test_round_trip_time_prefers_pings_of_the_live_connection(pinged: float | None, told: float) -> None:
     # What a hello takes is mostly the work of both sites.
-    live: dict[str, Any] = {"rtt_ms": pinged, "score": 1.0, "topics": [], "relay": ""}
+    live: dict[str, Any] = {"rtt_ms": pinged, "score": 1.0, "topics": []}
     assert build_peer_entry(Peer(did="did:key:z6Mk", rtt_ms=90.0), live)["rtt_ms"] == told

@@ -78,19 +78,18 @@ def test_rest_and_pages_show_the_same_peer_data(here):
         expected = take_network_snapshot().build_peer_status(peer)
         said = client.get(f"/api/v1/peers/{peer.did}").json()
         assert client.get("/api/v1/peers/").json()["items"] == [said]
-    for name in ("state", "evidence", "way", "relay", "topics", "score", "rtt_ms"):
+    for name in ("state", "way", "topics", "score", "rtt_ms"):
         assert said[name] == getattr(expected, name), name
-    assert said["state"] == "alive"
+    assert said["state"] == "reachable"
 
 
-def test_peer_list_is_paginated_and_names_relays_from_other_pages(here):
+def test_peer_list_is_paginated(here):
     peers = create_known_sites(14)
     with install_fake_host(make_fake_host(peers)):
         whole = invoke(here.root, LIST)
         page = invoke(here.root, LIST, Limit=5, Offset=10)
     assert (len(whole["Peers"]), whole["Total"]) == (14, 14)
     assert (page["Peers"], page["Total"]) == (whole["Peers"][10:], 14)
-    assert page["Peers"][2]["relay"] == "lab000"
 
 
 def test_ping_returns_the_round_trip_time_or_an_error(here, there):

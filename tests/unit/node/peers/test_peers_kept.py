@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -15,9 +16,10 @@ from node.actors import invocation
 from node.models import Outgoing, Peer, PeerEvent
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import DeliveryStep, Unreachable
-from node.peers.services import hello, host, network, outgoing, sending
+from node.peers.services import hello, network, outgoing, sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import upsert_peer
+from tests.support.node.fake_p2p_host import create_known_sites
 from tests.support.node.fake_site import ADDRESS, NS, FakeSite, make_reachable
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
@@ -272,10 +274,8 @@ def test_queued_messages_are_sent_one_by_one_to_their_behavior(here, there):
 
 
 def test_in_a_large_network_only_some_sites_announce_each_round(monkeypatch):
-    members: dict[str, dict[str, str]] = {}
-    monkeypatch.setattr(host, "fetch_network_members", lambda: members)
-    members |= {str(number): {} for number in range(NUMBERS.p2p_gossip_hellos)}
-    assert all(network.is_announcement_due() for _ in range(200))
-    members |= {str(number): {} for number in range(100 * NUMBERS.p2p_gossip_hellos)}
-    turns = sum(network.is_announcement_due() for _ in range(5_000))
+    assert all(network.is_announcement_due() for _ in range(20))
+    monkeypatch.setattr(network, "NUMBERS", replace(NUMBERS, p2p_gossip_hellos=1))
+    create_known_sites(10)
+    turns = sum(network.is_announcement_due() for _ in range(500))
     assert 10 < turns < 120

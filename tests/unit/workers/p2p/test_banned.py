@@ -1,4 +1,4 @@
-"""Who is banned: nothing of it is taken in but that it is there, and nothing is done that rests on more."""
+"""Who is banned: nothing of it is taken in, and it is neither dialled nor greeted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.network.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
-from tests.support.node.p2p_hosts import RunningHost, extend_goodbye_timeout, record_engines, run_hosts
+from tests.support.node.p2p_hosts import RunningHost, run_hosts
 from tests.support.services import wait_for
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
@@ -68,26 +68,3 @@ def test_banned_peer_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
         last = make(bootstrap=(host.addresses[0],))
         wait_for(lambda: last.peer_id in host.met_with)
         assert banned.peer_id not in host.met_with
-
-
-@pytest.mark.long
-def test_restarted_banned_site_counts_as_alive_but_is_not_asked_for_members(tmp_path, monkeypatch):
-    extend_goodbye_timeout(monkeypatch)
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        banned = make()
-        host = make(scores=banning(tmp_path / "scores", banned))
-
-        def held(by=host, of=banned):
-            rows = by.look("members")
-            return rows.get(of.peer_id, {}).get("state")
-
-        banned.wants = [WantedPeer(host.peer_id, host.addresses)]
-        wait_for(lambda: held() == "alive")
-        # It says goodbye to whom it knows.
-        wait_for(lambda: held(banned, host) == "alive")
-        banned.stop()
-        wait_for(lambda: held() == "left")
-        assert banned.plan
-        banned.start(banned.plan)
-        wait_for(lambda: held() == "alive")
-        wait_for(lambda: not made[1].joining)

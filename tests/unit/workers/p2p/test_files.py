@@ -33,7 +33,7 @@ def test_control_requests_are_answered_again_once_file_descriptors_are_free(tmp_
 
     async def within():
         async with trio.open_nursery() as nursery:
-            await nursery.start(answering.serve_control_socket, tmp_path / "s", asked, None)
+            await nursery.start(answering.serve_control_socket, tmp_path / "s", asked)
             with socket.socket(socket.AF_UNIX) as waits:
                 # So few that a file of an earlier test that is closed meanwhile makes no room.
                 resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))

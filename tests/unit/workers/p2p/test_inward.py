@@ -11,8 +11,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
-from node.peers.services import host as network_view
+from node.models import Peer
 from node.peers.services import network
+from tests.support.node.fake_p2p_host import create_known_sites
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
 from tests.support.services import wait_for
 from workers.p2p import site as inward
@@ -57,18 +58,17 @@ def test_broadcast_is_answered_only_at_the_host_it_came_from():
         assert answered(own, capabilities=b"") is None
 
 
-def test_each_of_many_members_broadcasts_hello_only_once(monkeypatch):
+def test_site_with_many_peers_pauses_between_hellos(monkeypatch):
     said: list[int] = []
-    members: dict[str, dict[str, str]] = {}
-    monkeypatch.setattr(network, "publish_hello", lambda: said.append(len(members)))
-    monkeypatch.setattr(network_view, "fetch_network_members", lambda: members)
+    monkeypatch.setattr(network, "publish_hello", lambda: said.append(Peer.objects.count()))
+    monkeypatch.setattr(network, "NUMBERS", replace(NUMBERS, p2p_gossip_hellos=1))
     site = inward.SiteCalls(lambda addresses: None)
     for _ in range(2):
         site._announce()
-    members |= {str(number): {} for number in range(10 * NUMBERS.p2p_gossip_hellos)}
+    create_known_sites(10)
     for _ in range(3):
         site._announce()
-    assert said == [0, 0, len(members)]
+    assert said == [0, 0, 10]
     # What somebody would have heard is said later.
     site._quiet_until = 0.0
     site.wanted()

@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import json
 import time
-from dataclasses import replace
 
 import pytest
 
 pytest.importorskip("libp2p")
 
+
 from node.actors.rules.envelope import Envelope
-from node.network.claims import MemberClaim, MemberState
-from node.network.members import MembershipConfig, RosterMember, compute_member_state
 from node.network.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
-from tests.support.node.p2p_hosts import is_gossiping, run_hosts
+from tests.support.node.p2p_hosts import disable_neighbour_search, is_gossiping, run_hosts
 from tests.support.services import wait_for
 from workers.p2p.loop.storage import (
-    load_network_members,
     load_peer_scores,
-    save_network_members,
     save_peer_scores,
 )
 
-members = pytest.importorskip("workers.p2p.loop.members")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
@@ -41,8 +36,7 @@ def authors(host):
 
 
 def test_ban_survives_a_restart_until_it_expires(tmp_path, monkeypatch):
-    # Nobody passes on what another one has said.
-    monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
+    disable_neighbour_search(monkeypatch)
     kept = tmp_path / "p2p.scores"
     with run_hosts() as make:
         host = make(scores=kept)
@@ -111,36 +105,3 @@ def test_peer_scores_round_trip_and_a_damaged_file_is_reset(tmp_path, caplog):
         assert load_peer_scores(path) == []
         assert "begin anew" in caplog.text
     assert isinstance(rows[0], PeerScore)
-
-
-def test_members_are_restored_with_age_and_reason_despite_clock_changes(tmp_path):
-    path = tmp_path / "members"
-    gone = RosterMember(
-        MemberClaim("a", 7, MemberState.GONE, "/ip4/192.0.2.1/tcp/1", "proof"), 40.0, "no answer", seen=30.0
-    )
-    suspected = RosterMember(MemberClaim("b", 1, MemberState.SUSPECTED, by=("a",)), 95.0, "no answer")
-    assert load_network_members(path, 0.0, 0.0) == []
-    save_network_members(path, [gone, suspected], 100.0, 5_000.0)
-    # An hour later, on a machine that has been started anew.
-    back = load_network_members(path, 10.0, 8_600.0)
-    assert back[0] == replace(gone, since=10.0 - 3_660.0, seen=10.0 - 3_670.0, forgiven_s=3_600.0)
-    assert compute_member_state(back[1], 10.0, MembershipConfig(), 3) is MemberState.SUSPECTED
-    # By then the others have forgotten who has died since.
-    assert load_network_members(path, 10.0, 5_001.0 + MembershipConfig().gone_kept_s) == []
-    path.write_text('{"form": 1, "at": 0, "members": [{"claim": 1}]}')
-    assert load_network_members(path, 0.0, 0.0) == []
-
-
-def test_gone_member_stays_gone_after_a_restart(tmp_path):
-    kept = tmp_path / "p2p.members"
-    gone = RosterMember(MemberClaim("12D3KooWgone", 7, MemberState.GONE), 0.0, "no answer in 4 tries")
-    save_network_members(kept, [gone], 60.0, time.time())
-    with run_hosts() as make:
-        host = make(members=kept)
-        assert host.plan
-        for _ in range(2):
-            (row,) = host.look("members").values()
-            assert (row["state"], row["evidence"]) == ("gone", "no answer in 4 tries")
-            assert 60.0 <= row["since_s"] < 120.0
-            host.stop()
-            host.start(host.plan)

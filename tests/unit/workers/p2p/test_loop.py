@@ -26,22 +26,20 @@ from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from tests.support.node.p2p_hosts import (
     RunningHost,
-    extend_goodbye_timeout,
+    disable_neighbour_search,
     is_gossiping,
     make_broadcast_token,
-    record_engines,
     record_results,
     run_hosts,
 )
 from tests.support.require import require
-from tests.support.services import PATIENCE_S, wait_for
+from tests.support.services import wait_for
 from tests.support.site import ROOT
 from workers.p2p.loop.outside import WantedPeer
 
 basic_host = pytest.importorskip("libp2p.host.basic_host")
 StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
 main = pytest.importorskip("workers.p2p.loop.main")
-members = pytest.importorskip("workers.p2p.loop.members")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
@@ -137,28 +135,12 @@ def test_host_that_cannot_listen_fails_with_the_address():
         make(listen=("/ip4/192.0.2.1/tcp/9000",))
 
 
-def test_new_address_is_announced_to_the_site_and_to_peers(monkeypatch):
+def test_new_address_is_announced_to_the_site(monkeypatch):
     monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, p2p_addresses_look_s=0.1))
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        make(bootstrap=(host.addresses[0],))
-
-        def held():
-            member = made[1].roster.get(host.peer_id)
-            return member and member.claim.address
-
-        wait_for(lambda: held() == host.addresses[0])
-        host.moved = (f"/ip4/192.0.2.1/tcp/9000/p2p/{host.peer_id}",)
-        wait_for(lambda: held() == host.moved[0])
-        wait_for(lambda: host.addresses == host.moved)
-
-
-def test_all_members_of_a_large_network_are_returned(monkeypatch):
-    rows = {f"member{number}": {"state": "alive", "evidence": "e" * 150} for number in range(20_000)}
     with run_hosts() as make:
         host = make()
-        monkeypatch.setattr(members.MembershipService, "build_rows", lambda _: rows)
-        assert host.control.ask({"ask": "members"}, timeout_s=20.0)[0]["members"] == rows
+        host.moved = (f"/ip4/192.0.2.1/tcp/9000/p2p/{host.peer_id}",)
+        wait_for(lambda: host.addresses == host.moved)
 
 
 def both_ready(here, there):
@@ -308,8 +290,7 @@ def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
 
 
 def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatch):
-    # Nobody passes on what another one has said.
-    monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
+    disable_neighbour_search(monkeypatch)
     with run_hosts() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -421,7 +402,8 @@ def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
         here.wants = [WantedPeer(second.peer_id, second.addresses), *here.wants]
         wait_for(lambda: made[2].is_known_site(second.peer_id))
         assert made[2].is_known_site(first.peer_id)
-        assert set(made[2]._wanted) == {first.peer_id}
+        assert second.peer_id not in made[2]._wanted
+        assert first.peer_id in made[2]._wanted
 
 
 @pytest.mark.long
@@ -480,101 +462,38 @@ def _leaves(fault):
     return [fault] if fault else []
 
 
-def states(host):
-    rows = host.look("members")
-    return {peer: row["state"] for peer, row in rows.items()}
-
-
-async def silent(_):
-    """Say no goodbye, as one that dies."""
-
-
-def all_hold(hosts, of, state, timeout_s):
-    wait_for(lambda: all(states(host).get(of.peer_id) == state for host in hosts), timeout_s=timeout_s)
-
-
-@pytest.mark.long
-def test_members_discover_each_other_from_one_address_and_report_suspect_and_gone(monkeypatch):
-    monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
+def test_hosts_find_each_other_from_one_address_and_outlive_it():
     with run_hosts() as make:
         first = make()
-        second, third = (make(bootstrap=(first.addresses[0],)) for _ in range(2))
-        for one, others in ((first, (second, third)), (second, (first, third)), (third, (first, second))):
-            all_hold(others, one, "alive", 20)
-        # Nobody has told these two of each other but the first.
-        wait_for(lambda: third.peer_id in second.peers())
-        third.stop()
-        all_hold((first, second), third, "suspected", 60)
-        all_hold((first, second), third, "gone", 60)
-        all_hold((first,), second, "alive", 20)
-        assert third.plan
-        third.start(third.plan)
-        all_hold((first, second), third, "alive", 15)
+        others = [make(bootstrap=(first.addresses[0],)) for _ in range(4)]
+        wait_for(lambda: all(len(host.peers()) == 4 for host in others))
+        first.stop()
+        author, *readers = others
+        wait_for(lambda: all(is_gossiping(author, reader) for reader in readers))
+        author.publish("/nunet/hello", author.broadcast())
+        wait_for(lambda: all(reader.gossiped for reader in readers))
 
 
-@pytest.mark.long
-def test_returning_member_is_redialled_by_members_it_does_not_know(monkeypatch):
+def test_protocols_are_registered_before_the_host_listens_and_none_relays(monkeypatch):
+    spoken: list[str] = []
+    build_host = main.build_host
+
+    def build_watched_host(plan):
+        parts = build_host(plan)
+        run = parts.host.run
+
+        def listen(**options):
+            spoken.extend(map(str, parts.host.get_mux().handlers))
+            return run(**options)
+
+        parts.host.run = listen
+        return parts
+
+    monkeypatch.setattr(main, "build_host", build_watched_host)
     with run_hosts() as make:
-        back = make()
-        here = make()
-        assert back.plan
-        # Once: neither has the other on a list of its own.
-        once = {"ask": "connect", "address": back.addresses[0], "timeout_s": PATIENCE_S}
-        here.control.ask(once, timeout_s=PATIENCE_S)
-        all_hold((here,), back, "alive", 20)
-        monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
-        back.stop()
-        # The less this machine gets to run, the longer it doubts itself first.
-        all_hold((here,), back, "gone", 60)
-        back.start(back.plan)
-        all_hold((here,), back, "alive", 20)
-
-
-def test_stopped_member_is_marked_left_and_rejoins_at_its_next_start(monkeypatch):
-    extend_goodbye_timeout(monkeypatch)
-    with run_hosts() as make:
-        first = make()
-        second = make(bootstrap=(first.addresses[0],))
-        all_hold((first,), second, "alive", 20)
-        # It says goodbye to whom it knows.
-        all_hold((second,), first, "alive", 20)
-        second.stop()
-        all_hold((first,), second, "left", 20)
-        assert second.plan
-        second.start(second.plan)
-        all_hold((first,), second, "alive", 15)
-
-
-def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
-    frame_read = members.read_prefixed_frame
-
-    def slow_frame_read(read, most):
-        async def late(count):
-            await trio.sleep(0.1)
-            return await read(count)
-
-        return frame_read(late, most)
-
-    monkeypatch.setattr(members, "read_prefixed_frame", slow_frame_read)
-    extend_goodbye_timeout(monkeypatch)
-    with run_hosts() as make:
-        first = make()
-        second = make(bootstrap=(first.addresses[0],))
-        all_hold((first,), second, "alive", 20)
-        all_hold((second,), first, "alive", 20)
-        second.stop()
-        assert states(first)[second.peer_id] == "left"
-
-
-def test_host_stops_even_if_its_goodbye_is_not_acknowledged(monkeypatch):
-    with run_hosts() as make:
-        first = make()
-        second = make(bootstrap=(first.addresses[0],))
-        all_hold((second,), first, "alive", 20)
-        monkeypatch.setattr(members.MembershipProtocol, "receive", lambda *_: [])
-        second.stop()
-        assert second.ended is None
-        assert states(first).get(second.peer_id) != "left"
+        make()
+    assert any(protocol.startswith("actor/") for protocol in spoken)
+    assert not any("relay" in protocol or "dcutr" in protocol for protocol in spoken)
 
 
 def test_local_peer_is_dialled_however_many_were_discovered_before(monkeypatch):

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import socket
+import threading
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 pytest.importorskip("libp2p")
 
+import dns.resolver
+
 from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import RunningHost, record_results, run_hosts
+from tests.support.services import find_free_port
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
@@ -73,3 +78,42 @@ def test_dnsaddr_without_an_entry_for_the_peer_fails_at_the_resolve_step(
         with pytest.raises(Unreachable, match="no address that can be dialled") as fault:
             here.send_envelope(f"{NAME}{whose}", here.envelope(other.handle))
         assert fault.value.step == "resolve"
+
+
+@pytest.fixture
+def failing_name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """The only name server there is fails at every name."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", find_free_port(socket.SOCK_DGRAM)))
+
+        def fails() -> None:
+            question, who = server.recvfrom(512)
+            while question:
+                # What it does not know it says it does not know: `nobody`. At all else it fails.
+                code = b"\x81\x83" if b"nobody" in question else b"\x81\x82"
+                server.sendto(question[:2] + code + question[4:], who)
+                question, who = server.recvfrom(512)
+
+        def configured(resolver: Any, _: object) -> None:
+            resolver.port = server.getsockname()[1]
+            resolver.nameservers = ["127.0.0.1"]
+
+        monkeypatch.setattr(dns.resolver.BaseResolver, "read_resolv_conf", configured)
+        answering = threading.Thread(target=fails, daemon=True)
+        answering.start()
+        yield
+        server.sendto(b"", server.getsockname())
+        answering.join(10.0)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("failing_name_server")
+def test_unresolvable_name_is_reported_and_does_not_end_the_host() -> None:
+    with run_hosts() as make:
+        here = make()
+        for name in ("two.example", "nobody.example"):
+            address = f"/dns4/{name}/tcp/1/p2p/{PrivateKey.generate().public.peer_id()}"
+            with pytest.raises(Unreachable, match="the name does not resolve") as error:
+                here.send_envelope(address, here.envelope(here.handle))
+            assert error.value.step == "resolve"
+        assert not here.ended

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import time
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -17,23 +15,19 @@ import trio
 import trio.testing
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
-from node.network.claims import MemberClaim, MemberState
-from node.network.members import RosterMember
 from node.peers.rules.delivery import Unreachable
-from tests.support.node.p2p_hosts import record_engines, record_results, run_hosts
+from tests.support.node.p2p_hosts import record_results, run_hosts
 from tests.support.services import wait_for
-from workers.p2p.rules.framing import prefix_with_length, read_prefixed_frame
 
 kademlia = pytest.importorskip("libp2p.kad_dht.pb.kademlia_pb2")
 varint = pytest.importorskip("libp2p.utils.varint")
 bounding = pytest.importorskip("workers.p2p.loop.connections.peer_limits")
 building = pytest.importorskip("workers.p2p.loop.host")
+failures = pytest.importorskip("workers.p2p.loop.connections.failures")
 files = pytest.importorskip("workers.p2p.loop.limits")
 guarding = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
 main = pytest.importorskip("workers.p2p.loop.main")
-members = pytest.importorskip("workers.p2p.loop.members")
 routing = pytest.importorskip("workers.p2p.loop.dht")
 strangers = pytest.importorskip("tests.unit.workers.p2p.stranger")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
@@ -167,43 +161,15 @@ def test_silent_streams_are_limited_per_peer(monkeypatch):
     trio.run(streams)
 
 
-def test_only_the_newest_membership_stream_of_a_peer_is_kept(monkeypatch):
-    async def opens(own, peer, connection):
-        first = await own.new_stream(peer, [members.PROTOCOL])
-        await first.write(prefix_with_length(b'{"kind": "ping", "seq": 1}'))
-        await trio.to_thread.run_sync(wait_for, lambda: engine.taken)
-        await pings(own, peer, 1)
-        await strangers.ended(first)
-        await trio.to_thread.run_sync(wait_for, lambda: engine.taken == 2)
-
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        (engine,) = made
-        strangers.stranger(host.addresses[0], opens)
-
-
-def test_member_request_for_an_invalid_peer_id_does_not_stop_the_host():
-    async def asks(own, peer, connection):
-        asked = trio.Event()
-
-        async def hears(stream):
-            while json.loads(await read_prefixed_frame(stream.read, 1 << 18) or b"{}")["kind"] != "ping":
-                pass
-            asked.set()
-
-        own.set_stream_handler(members.PROTOCOL, hears)
-        stream = await own.new_stream(peer, [members.PROTOCOL])
-        for subject in ("!", str(own.get_id())):
-            question = {"kind": "ask", "seq": 1, "of": subject}
-            await stream.write(prefix_with_length(json.dumps(question).encode()))
-        # The second is asked of it: the first has been looked at.
-        await asked.wait()
+def test_unsupported_protocol_is_told_apart_from_a_timeout():
+    async def ask(own, peer, connection):
+        with pytest.raises(failures.LIBP2P_ERRORS) as refused:
+            await own.new_stream(peer, ["/unheard/of"])
+        assert failures.is_protocol_unsupported(refused.value)
 
     with run_hosts() as make:
-        host = make()
-        strangers.stranger(host.addresses[0], asks)
-        assert answers(host, make())
-        assert not host.ended
+        strangers.stranger(make().addresses[0], ask)
+    assert not failures.is_protocol_unsupported(trio.TooSlowError())
 
 
 def test_peer_that_keeps_sending_unread_data_is_disconnected():
@@ -229,60 +195,6 @@ def test_peer_that_keeps_sending_unread_data_is_disconnected():
         assert answers(host, make())
 
 
-async def pings(own, peer, count):
-    stream = await own.new_stream(peer, [members.PROTOCOL])
-    await stream.write(b"".join(prefix_with_length(b'{"kind": "ping", "seq": %d}' % n) for n in range(count)))
-
-
-def test_silently_departed_peer_is_no_longer_greeted(monkeypatch):
-    async def leaves(own, peer, connection):
-        await trio.to_thread.run_sync(wait_for, lambda: engine.joining)
-        await connection.close()
-
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        (engine,) = made
-        strangers.stranger(host.addresses[0], leaves)
-        wait_for(lambda: not engine.joining)
-
-
-def test_membership_messages_are_rate_limited(monkeypatch):
-    few = replace(NUMBERS, member_messages_of_peer_per_s=20.0, member_messages_of_peer_burst=5)
-    monkeypatch.setattr(members, "NUMBERS", few)
-
-    async def floods(own, peer, connection):
-        begun = time.monotonic()
-        await pings(own, peer, 25)
-        await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 25)
-        assert time.monotonic() - begun > 0.9
-
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        (engine,) = made
-        strangers.stranger(host.addresses[0], floods)
-
-
-def test_pending_unread_replies_are_bounded(monkeypatch):
-    monkeypatch.setattr(members, "NUMBERS", replace(NUMBERS, member_sends_waiting_max=10))
-    tasks: list[int] = []
-
-    async def never(stream):
-        await trio.sleep_forever()
-
-    async def asks(own, peer, connection):
-        own.get_network().set_stream_handler(never)
-        await pings(own, peer, 500)
-        await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 500)
-        host.within(lambda: tasks.append(trio.lowlevel.current_statistics().tasks_living))
-        await trio.to_thread.run_sync(wait_for, lambda: tasks)
-
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        (engine,) = made
-        strangers.stranger(host.addresses[0], asks)
-    assert tasks[0] < 300
-
-
 def test_gossip_control_about_other_topics_and_hosts_is_ignored(monkeypatch):
     made = record_results(monkeypatch, main, "build_host")
 
@@ -301,40 +213,6 @@ def test_gossip_control_about_other_topics_and_hosts_is_ignored(monkeypatch):
         strangers.stranger(host.addresses[0], prunes)
         assert set(made[1].router.back_off) == {"/nunet/hello"}
         assert third.peer_id not in host.peers()
-
-
-def test_alive_signature_is_not_valid_for_a_leave_claim():
-    key = PrivateKey.generate()
-    here = MemberClaim(key.public.peer_id(), 7, address="/ip4/192.0.2.1/tcp/9000")
-    here = replace(here, proof=members.sign_member_claim(key, here))
-    assert members.is_claim_signed(here)
-    assert members.is_claim_signed(replace(here, state=MemberState.SUSPECTED))
-    left = replace(here, state=MemberState.LEFT)
-    assert not members.is_claim_signed(left)
-    assert members.is_claim_signed(replace(left, proof=members.sign_member_claim(key, left)))
-
-
-def test_full_member_table_request_is_rate_limited_by_response_size(monkeypatch):
-    few = replace(NUMBERS, member_messages_of_peer_per_s=20.0, member_messages_of_peer_burst=5)
-    monkeypatch.setattr(members, "NUMBERS", few)
-
-    async def asks(own, peer, connection):
-        begun = time.monotonic()
-        stream = await own.new_stream(peer, [members.PROTOCOL])
-        await stream.write(prefix_with_length(b'{"kind": "join", "address": "x"}') * 2)
-        await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 2)
-        assert time.monotonic() - begun > 0.5
-
-    with record_engines(monkeypatch) as made, run_hosts() as make:
-        host = make()
-        (engine,) = made
-        invented = [
-            RosterMember(MemberClaim(f"m{n}", 1), 0.0, "")
-            for n in range(20 * members.SENT_CLAIMS_PER_MESSAGE)
-        ]
-        host.within(lambda: [engine.roster.put(one) for one in invented])
-        wait_for(lambda: len(engine.roster) == len(invented))
-        strangers.stranger(host.addresses[0], asks)
 
 
 def test_peer_cannot_store_values_in_the_dht_or_exhaust_its_slots(monkeypatch):

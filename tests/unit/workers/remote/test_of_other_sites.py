@@ -334,7 +334,7 @@ def test_terminal_uses_https_with_the_site_certificate_when_messages_use_libp2p(
     terminal.close()
 
 
-def test_terminal_is_unreachable_if_it_needs_libp2p_and_the_host_is_down(
+def test_terminal_at_a_site_with_only_libp2p_is_refused_with_the_fix(
     row: Allocation, there: LogProvider
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
@@ -342,7 +342,7 @@ def test_terminal_is_unreachable_if_it_needs_libp2p_and_the_host_is_down(
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with (
         install_fake_host(FakeP2pHost()),
-        pytest.raises(OpenFailedError, match="the libp2p host of this site does not run") as refused,
+        pytest.raises(OpenFailedError, match="only over libp2p.*machines connection anywhere") as refused,
     ):
         AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
-    assert refused.value.code == "unreachable"
+    assert refused.value.code == "no_https"

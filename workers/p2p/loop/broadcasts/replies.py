@@ -23,18 +23,18 @@ from workers.p2p.loop.broadcasts.gossip import Gossip
 class ReplyCollector:
     """Publishes broadcasts of this site's users and collects replies.
 
-    `count_members`: returns how many members may reply.
+    `count_peers`: returns how many peers may reply.
     """
 
-    def __init__(self, messages: ActorProtocol, gossip: Gossip, count_members: Callable[[], int]) -> None:
-        self._messages, self._gossip, self._count_members = messages, gossip, count_members
+    def __init__(self, messages: ActorProtocol, gossip: Gossip, count_peers: Callable[[], int]) -> None:
+        self._messages, self._gossip, self._count_peers = messages, gossip, count_peers
         # Peers blame this host for a flood of messages, whoever has signed them.
         self._pace = TokenBucket(NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
 
     async def gather(self, envelope: bytes, timeout_s: float) -> bytes:
         """Publish a broadcast; return a JSON list with one reply of each host, when all have replied or time is up."""
         request, replies, left = Envelope.parse(envelope), dict[str, bytes](), BODY_MAX_BYTES - 2
-        if not self._count_members():
+        if not self._count_peers():
             return b"[]"
         if not self._pace.take(trio.current_time()):
             raise Refusal("busy", "the users of this site send too many broadcasts", status=429)
@@ -46,7 +46,7 @@ class ReplyCollector:
             trio.move_on_after(timeout_s),
         ):
             await self._gossip.publish(request.topic, envelope)
-            while len(replies) < self._count_members():
+            while len(replies) < self._count_peers():
                 data = await responses.receive()
                 with contextlib.suppress(EnvelopeError):
                     host = Envelope.parse(data).sender.host
@@ -60,20 +60,20 @@ logger = logging.getLogger(__name__)
 
 
 class ReplySender:
-    """Sends replies to broadcasts, a few per second in all. In a large network only some members reply, by lot.
+    """Sends replies to broadcasts, a few per second in all. In a large network only some sites reply, by lot.
 
-    `count_members`: returns the number of members; `counts`: counts replies that are left out, as `unanswered`.
+    `count_peers`: returns the size of the network; `counts`: counts replies that are left out, as `unanswered`.
     """
 
     def __init__(
-        self, messages: ActorProtocol, count_members: Callable[[], int], counts: Counter[tuple[str, str]]
+        self, messages: ActorProtocol, count_peers: Callable[[], int], counts: Counter[tuple[str, str]]
     ) -> None:
-        self._messages, self._count_members, self._counts = messages, count_members, counts
+        self._messages, self._count_peers, self._counts = messages, count_peers, counts
         self._pace = TokenBucket(NUMBERS.p2p_gossip_replies_per_s, NUMBERS.p2p_gossip_replies_burst)
 
     async def send(self, peer_id: str, reply: bytes) -> None:
         """Send a reply to the peer, or leave it out. Never raises."""
-        drawn = random.random() * self._count_members() < NUMBERS.p2p_gossip_replies_of_all  # noqa: S311 - spreads load
+        drawn = random.random() * self._count_peers() < NUMBERS.p2p_gossip_replies_of_all  # noqa: S311 - spreads load
         if not drawn or not self._pace.take(trio.current_time()):
             self._counts["", "unanswered"] += 1
             return

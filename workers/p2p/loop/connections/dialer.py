@@ -1,4 +1,4 @@
-"""Connects the libp2p host to peers: directly, or through a relay.
+"""Connects the libp2p host to peers.
 
 After a failure the library refuses to dial a peer for a minute (its negative cache). When it dials several addresses
 itself, it waits a quarter of a second even if the first one answers. So this module dials them one by one.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -29,17 +29,15 @@ from workers.p2p.loop.connections.failures import (
     format_error_chain,
 )
 from workers.p2p.loop.connections.names import resolve_dial_addresses
-from workers.p2p.loop.connections.relays import CIRCUIT, HOP, connect_through_relay, parse_relay_id
 from workers.p2p.loop.connections.timeouts import LoadAwareTimeouts
 from workers.p2p.loop.host import HostComponents
-from workers.p2p.loop.outside import WantedPeer
 
 logger = logging.getLogger(__name__)
 ADDRESS_TTL_S = 3_600
 # The part of a connection's time limit that is left to find out why the connection failed.
 EXPLAIN_PART = 0.25
 # Return a peer by its name. Each message needs this, and decoding base58 takes as long as sending one.
-parse_peer_id = functools.lru_cache(NUMBERS.members_max)(ID.from_string)
+parse_peer_id = functools.lru_cache(NUMBERS.score_peers_max)(ID.from_string)
 
 
 @dataclass(slots=True)
@@ -52,7 +50,6 @@ class PeerLink:
     addresses: tuple[str, ...] = ()
     rtt_ms: float | None = None
     since: float = 0.0
-    direct_at: float = 0.0
     lock: trio.Lock = field(default_factory=trio.Lock)
 
 
@@ -64,10 +61,6 @@ class Dialer:
         self._network: Any = parts.host.get_network()
         self._network.retry_config = RetryConfig(max_retries=0)
         self._timeouts = LoadAwareTimeouts()
-        # The peers that this host keeps connected. Only these are asked to relay.
-        self._wanted: dict[str, WantedPeer] = {}
-        # Called with a peer that is still reached only through a relay.
-        self.on_still_relayed: Callable[[str], None] = lambda peer_id: None
         self.links: dict[str, PeerLink] = {}
         self.own = str(parts.host.get_id())
 
@@ -94,24 +87,20 @@ class Dialer:
         for connection in self.connections(peer_id):
             try:
                 addresses += [
-                    _strip_peer_id(str(address)) for address in connection.get_transport_addresses()
+                    str(address).partition("/p2p/")[0] for address in connection.get_transport_addresses()
                 ]
             except LIBP2P_ERRORS:
                 continue
         return list(dict.fromkeys(addresses))
 
     def get_remote_ip(self, peer_id: str) -> str:
-        """Return the IP address at the other end of a socket to the peer; empty if only a relay connects the two."""
+        """Return the IP address at the other end of a socket to the peer; empty if there is none."""
         for connection in self.connections(peer_id):
             with contextlib.suppress(*LIBP2P_ERRORS):
                 # The addresses of a connection may be those that the peer has announced; its socket does not lie.
-                if not is_relayed(connection) and (remote := connection.muxed_conn.get_remote_address()):
+                if remote := connection.muxed_conn.get_remote_address():
                     return str(remote[0])
         return ""
-
-    def is_direct(self, peer_id: str) -> bool:
-        """Say whether the peer is connected without a relay."""
-        return any(not parse_relay_id(address) for address in self.list_addresses(peer_id))
 
     async def connect(
         self, peer_id: str, addresses: Sequence[str], *, timeout_s: float, explain: bool = True
@@ -132,39 +121,35 @@ class Dialer:
             timeout_s *= 1 - EXPLAIN_PART
         # No caller waits for connections that this host opens by itself, so they may take longer on a busy machine.
         limited = trio.move_on_after if explain else self._timeouts.move_on_after
-        with limited(timeout_s):
+        with limited(timeout_s) as dialling:
             # If another task dials the peer already, wait for it and check again.
             async with link.lock:
                 if self.connections(peer_id):
                     return
-                relays = self._list_relays(peer_id)
-                # A firewall may drop packets without an answer: keep half of the time for the relays.
-                with limited(timeout_s / 2 if relays else timeout_s) as directly:
-                    resolving = True
-                    candidates = await self._list_dial_addresses(peer_id, addresses)
-                    resolving = False
-                    for address in candidates:
-                        try:
-                            await self._dial(peer_id, address)
-                        except LIBP2P_ERRORS as error:
-                            last_error = error
-                            where = f"{address}/p2p/{peer_id}"
-                            continue
-                        return
-                if await self._try_relays(relays, peer_id):
-                    return
-                if directly.cancelled_caught:
-                    last_error = trio.TooSlowError()
-                elif last_error is None:
+                resolving = True
+                candidates = await self._list_dial_addresses(peer_id, addresses)
+                resolving = False
+                if not candidates:
                     raise build_unreachable_error(
                         "resolve", where, "no address of it is known here", again=True
                     )
+                for address in candidates:
+                    try:
+                        await self._dial(peer_id, address)
+                    except LIBP2P_ERRORS as error:
+                        last_error, where = error, f"{address}/p2p/{peer_id}"
+                    else:
+                        return
         if resolving:
             raise build_unreachable_error(
                 "resolve", where, f"no address of it was found in {timeout_s:.1f} s", again=True
             )
         reason: BaseException | str = f"it took more than {timeout_s:.1f} s"
-        if last_error is not None and not isinstance(last_error, trio.TooSlowError):
+        if (
+            last_error is not None
+            and not dialling.cancelled_caught
+            and not isinstance(last_error, trio.TooSlowError)
+        ):
             reason = last_error
             if (step := classify_dial_failure(last_error)) != "connect":
                 raise build_unreachable_error(step, where, reason, again=True)
@@ -175,51 +160,6 @@ class Dialer:
                     "tls", where, f"{SILENT}: {format_error_chain(reason)}", again=True
                 )
         raise build_unreachable_error("connect", where, reason, again=True)
-
-    def _list_relays(self, peer_id: str) -> list[str]:
-        """Return the peers that could relay a connection to this one, the nearest first."""
-        store = self._host.get_peerstore()
-        candidates = [
-            (self.get_link(relay).rtt_ms or NUMBERS.p2p_ping_timeout_s * 1000, relay)
-            for relay in self.list_connected_peers()
-            if relay != peer_id
-            and relay in self._wanted
-            and self.is_direct(relay)
-            and _supports_relaying(store, relay)
-        ]
-        return [relay for _, relay in sorted(candidates)[: NUMBERS.p2p_relays_tried_max]]
-
-    async def _try_relays(self, relays: Sequence[str], peer_id: str) -> bool:
-        """Connect to the peer through one of the relays; return whether that worked."""
-        for relay in relays:
-            try:
-                with trio.fail_after(NUMBERS.p2p_relay_timeout_s):
-                    await connect_through_relay(self._host, relay, peer_id)
-            except Exception as error:  # noqa: BLE001 - a relay sends anything, and the next one may work
-                logger.debug("%s through %s: %s", peer_id, relay, error)
-                continue
-            self.get_link(peer_id).direct_at = trio.current_time() + self._compute_direct_retry_s(peer_id)
-            return True
-        return False
-
-    def _compute_direct_retry_s(self, peer_id: str) -> float:
-        """Return the pause before a direct try. Two peers differ in it, or each would close the other's connection."""
-        return NUMBERS.p2p_direct_again_s * (1 if self.own < peer_id else 2)
-
-    async def _try_direct(self, wanted: WantedPeer, link: PeerLink, limiter: trio.CapacityLimiter) -> None:
-        """Try to connect directly to a peer that is connected through a relay."""
-        async with limiter, link.lock:
-            for address in await self._list_dial_addresses(wanted.peer_id, wanted.addresses):
-                try:
-                    await self._dial(wanted.peer_id, address)
-                    # Gossip keeps using the first connection, so close all of them and dial the address that works.
-                    await self._close(parse_peer_id(wanted.peer_id))
-                    await self._dial(wanted.peer_id, address)
-                except Exception as error:  # noqa: BLE001 - the address comes from others, and no caller waits
-                    logger.debug("%s without a relay: %s", wanted.peer_id, error)
-                    continue
-                return
-        self.on_still_relayed(wanted.peer_id)
 
     async def _dial(self, peer_id: str, address: str) -> None:
         peer = parse_peer_id(peer_id)
@@ -261,30 +201,3 @@ class Dialer:
                 return []
             return [str(address).partition("/p2p/")[0] for address in peer_info.addrs] if peer_info else []
         return []
-
-    async def _close(self, peer: ID) -> None:
-        """Close the connections with a peer. The library's way would also forget one that opens meanwhile."""
-        for connection in list(self._network.get_connections(peer)):
-            try:
-                await connection.close()
-            except LIBP2P_ERRORS as error:
-                logger.debug("closing %s: %s", peer, error)
-
-
-def is_relayed(connection: Any) -> bool:
-    """Say whether a connection leads through a relay."""
-    return any(parse_relay_id(str(address)) for address in connection.get_transport_addresses())
-
-
-def _strip_peer_id(address: str) -> str:
-    """Return an address without the peer's id at its end, but with that of a relay."""
-    before, separator, _ = address.partition(CIRCUIT)
-    return before + separator if separator else address.partition("/p2p/")[0]
-
-
-def _supports_relaying(store: Any, peer_id: str) -> bool:
-    """Say whether a peer has announced that it relays connections."""
-    try:
-        return bool(store.supports_protocols(parse_peer_id(peer_id), [HOP]))
-    except LIBP2P_ERRORS:
-        return False

@@ -1,4 +1,4 @@
-"""Keeps the libp2p host connected to known sites and members: dials them again, pings them, closes dead connections.
+"""Keeps the libp2p host connected to known sites and DHT neighbours: redials, pings, closes dead connections.
 
 The library never dials a lost peer again by itself.
 """
@@ -17,10 +17,9 @@ from libp2p.discovery.events.peerDiscovery import peerDiscovery
 
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.multiaddr import extract_peer_id
-from workers.p2p.loop.connections.dialer import ADDRESS_TTL_S, Dialer, PeerLink, is_relayed, parse_peer_id
+from workers.p2p.loop.connections.dialer import ADDRESS_TTL_S, Dialer, PeerLink, parse_peer_id
 from workers.p2p.loop.connections.failures import LIBP2P_ERRORS, build_unreachable_error
 from workers.p2p.loop.connections.pings import Pinger
-from workers.p2p.loop.connections.relays import parse_relay_id
 from workers.p2p.loop.host import HostComponents
 from workers.p2p.loop.outside import SiteCallbacks, WantedPeer
 
@@ -39,14 +38,12 @@ class LinkManager(Dialer):
             if extract_peer_id(address)
         ]
         self._known: set[str] = set()
-        self._known_reads = trio.Lock()
-        self._pinned = {peer.peer_id for peer in self._bootstrap}
-        self._refreshed = False
+        self._wanted: dict[str, WantedPeer] = {}
+        self._neighbours: list[WantedPeer] = []
+        self._lookup_due = trio.Event()
         self._local: dict[str, WantedPeer] = {}
         # Slow or silent peers must not occupy threads that others need.
         self._greetings = trio.CapacityLimiter(NUMBERS.p2p_greetings_at_once)
-        self._connect_listeners: list[Callable[[str], None]] = []
-        self.members: Callable[[], Sequence[WantedPeer]] = tuple
         self.on_greeted: Callable[[str], None] = lambda peer_id: None
         self.get_ban_remaining_s: Callable[[str], float] = lambda peer_id: 0.0
 
@@ -73,33 +70,31 @@ class LinkManager(Dialer):
                 next((candidate for candidate in self._local if candidate not in connected), peer_id)
             ]
 
-    def add_connect_listener(self, listener: Callable[[str], None]) -> None:
-        """Call `listener` with each peer that has just connected."""
-        self._connect_listeners.append(listener)
-
-    def get_pinned_peers(self) -> frozenset[str]:
-        """Return the peers that stay connected in any case: known sites, local ones, and those of the settings."""
-        return frozenset(self._pinned)
-
     def is_known_site(self, peer_id: str) -> bool:
-        """Say whether the peer is a site that this one knows, not only a member of the network."""
+        """Say whether the peer is a site that this one knows, not only a host in the network."""
         return peer_id in self._known
 
-    async def confirm_known_site(self, peer_id: str) -> bool:
-        """Say the same, also of a site that has joined since the last refresh."""
-        # Strangers can cause this query, so only one runs at a time, and nobody queues for it.
-        if peer_id not in self._known and not self._known_reads.locked():
-            async with self._known_reads:
-                self._known = {site.peer_id for site in await trio.to_thread.run_sync(self._calls.wanted)}
-        return self.is_known_site(peer_id)
+    def count_peers(self) -> int:
+        """Return the number of peers that are known or connected."""
+        return len(self._known.union(self.list_connected_peers()))
 
     async def run(self) -> None:
         """Keep the peers connected, for ever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._timeouts.run)
             nursery.start_soon(self._refresh_wanted_forever)
+            nursery.start_soon(self._find_neighbours_forever)
             nursery.start_soon(self._redial)
             nursery.start_soon(self._ping_all)
+
+    async def _find_neighbours_forever(self) -> None:
+        """Keep a list of this host's neighbours in the DHT, so that the network outlives its bootstrap peers."""
+        while True:
+            with trio.move_on_after(NUMBERS.p2p_lookup_s):
+                await self._lookup_due.wait()
+            self._lookup_due = trio.Event()
+            self._neighbours = await self._dht.find_neighbours()
+            await trio.sleep(NUMBERS.p2p_wanted_look_s)
 
     async def _refresh_wanted_forever(self) -> None:
         while True:
@@ -109,36 +104,22 @@ class LinkManager(Dialer):
             sites = sorted(known_sites, key=lambda candidate: candidate.peer_id not in connected)[
                 : NUMBERS.p2p_wanted_max
             ]
-            # Later entries win: the addresses of a site's own record count more than those that members tell.
-            everybody = (*self._local.values(), *self.members(), *self._bootstrap, *sites)
+            # Later entries win: the addresses of a site's own record count more than those in the DHT.
+            everybody = (*self._local.values(), *self._neighbours, *self._bootstrap, *sites)
             wanted: dict[str, WantedPeer] = {}
             for candidate in everybody:
                 if candidate.peer_id != self.own and (candidate.addresses or candidate.peer_id not in wanted):
                     wanted[candidate.peer_id] = candidate
             self._wanted = wanted
             self._known = {candidate.peer_id for candidate in known_sites}
-            self._pinned = {
-                candidate.peer_id for candidate in (*self._local.values(), *self._bootstrap, *sites)
-            }
             for candidate in sites:
                 self.get_link(candidate.peer_id).addresses = candidate.addresses
-            self._delay_first_dials(connected)
             connected |= self._wanted.keys()
             for gone in [
                 peer for peer, link in self.links.items() if peer not in connected and not link.lock.locked()
             ]:
                 del self.links[gone]
             await trio.sleep(NUMBERS.p2p_wanted_look_s)
-
-    def _delay_first_dials(self, connected: set[str]) -> None:
-        """Give new members with a lower id some time to dial this host first: otherwise both dial at the same time.
-
-        A host that has just started is not known to the others yet, so it dials all of them.
-        """
-        first_at = trio.current_time() + NUMBERS.p2p_give_way_s if self._refreshed else 0.0
-        for peer_id in self._wanted.keys() - self._pinned - self.links.keys() - connected:
-            self.get_link(peer_id).backoff.due_at = first_at if peer_id < self.own else 0.0
-        self._refreshed = True
 
     async def _redial(self) -> None:
         limiter = trio.CapacityLimiter(NUMBERS.p2p_redials_at_first)
@@ -158,12 +139,6 @@ class LinkManager(Dialer):
                     if self.get_ban_remaining_s(wanted.peer_id) > 0:
                         continue
                     link = self.get_link(wanted.peer_id)
-                    if wanted.peer_id in connected and not link.lock.locked() and now >= link.direct_at:
-                        link.direct_at = now + self._compute_direct_retry_s(wanted.peer_id)
-                        if not self.is_direct(wanted.peer_id):
-                            nursery.start_soon(self._try_direct, wanted, link, limiter)
-                        elif any(map(parse_relay_id, self.list_addresses(wanted.peer_id))):
-                            nursery.start_soon(self._leave_relay, wanted.peer_id)
                     if wanted.peer_id in connected or link.lock.locked() or now < link.backoff.due_at:
                         continue
                     # Start no second try while this one waits for its turn.
@@ -191,33 +166,17 @@ class LinkManager(Dialer):
             else:
                 link.backoff.reset()
 
-    async def _leave_relay(self, peer_id: str) -> None:
-        """Close the relayed connections with a peer once a direct one answers.
-
-        The peer may come back through the relay while `_try_direct` dials it again, and gossip would stay on that way.
-        """
-        connections = self.connections(peer_id)
-        try:
-            relayed = [candidate for candidate in connections if is_relayed(candidate)]
-            direct = next(candidate for candidate in connections if candidate not in relayed)
-            with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s):
-                await self._pings.measure_rtt_ms(direct)
-                for connection in relayed:
-                    await connection.close()
-        except Exception as error:  # noqa: BLE001 - the library raises anything; the next look tries again
-            logger.debug("leaving the relay to %s: %s", peer_id, error)
-
     def _record_connected(self, peer_id: str, now: float) -> None:
         link = self.get_link(peer_id)
         link.backoff.reset()
         link.since = now
-        for listener in self._connect_listeners:
-            listener(peer_id)
+        if peer_id in self._known or any(peer.peer_id == peer_id for peer in self._bootstrap):
+            self._lookup_due.set()
 
     async def _greet_peer(self, peer_id: str) -> None:
         if self.get_ban_remaining_s(peer_id) > 0:
             return
-        addresses = [address for address in self.list_addresses(peer_id) if not parse_relay_id(address)]
+        addresses = self.list_addresses(peer_id)
         await self._dht.add_peer(parse_peer_id(peer_id), skip_server_mode_check=True)
         if await trio.to_thread.run_sync(self._calls.met, peer_id, addresses, limiter=self._greetings):
             self.on_greeted(peer_id)
@@ -262,11 +221,3 @@ class LinkManager(Dialer):
             except LIBP2P_ERRORS as error:
                 last_error = error
         raise build_unreachable_error("answer", f"/p2p/{peer_id}", last_error, again=True)
-
-    async def disconnect_member(self, peer_id: str) -> None:
-        """Close the connections with a peer that is only a member; it connects again if it needs this host."""
-        if peer_id in self._pinned:
-            return
-        self._wanted.pop(peer_id, None)
-        with trio.move_on_after(1.0):
-            await self._close(parse_peer_id(peer_id))

@@ -119,9 +119,7 @@ class Network:
         actor.stop_local_actor()  # that of another test's node
         monkeypatch.setattr(OUTSIDE, "network", self)
         monkeypatch.setattr(waves, "is_p2p_host_up", lambda: True)
-        monkeypatch.setattr(
-            host, "fetch_network_members", lambda: dict.fromkeys(self.members, {"state": "alive"})
-        )
+        monkeypatch.setattr(host, "fetch_connected_peers", lambda: dict.fromkeys(self.members))
 
     def publish(self, topic: str, data: bytes, timeout_s: float) -> None:
         self.waves.append(Wave.parse(Envelope.parse(data).payload()["Sample"]))
