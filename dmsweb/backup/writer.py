@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-import secrets
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO
 
 from django.utils import timezone
 
+from capabilities.rules.atomic_files import PRIVATE, open_replacement
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive, databases
@@ -114,7 +113,7 @@ def _save(
         archive.write_backup_archive(sys.stdout.buffer, manifest, files)
         sys.stdout.buffer.flush()
         return manifest
-    with _open_atomic_file(target) as out:
+    with open_replacement(target, mode=PRIVATE) as out:
         archive.write_backup_archive(out, manifest, files)
         out.flush()
         os.fsync(out.fileno())
@@ -148,16 +147,3 @@ def _use_temporary_folder(where: Path) -> Iterator[Path]:
     """Yield a private folder beside the target. The copies are as large as the backup, and /tmp may be in memory."""
     with tempfile.TemporaryDirectory(prefix=".dms-backup-", dir=where) as name:
         yield Path(name)
-
-
-@contextmanager
-def _open_atomic_file(target: Path) -> Iterator[IO[bytes]]:
-    """Yield a private file. It gets the target's name if the block succeeds, and is removed otherwise."""
-    temporary = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
-    handle = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(handle, "w+b") as file:
-            yield file
-        temporary.replace(target)
-    finally:
-        temporary.unlink(missing_ok=True)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from dmsweb.home import Home
 
 FILE = "login.json"
@@ -45,11 +45,7 @@ class SavedLogin:
         """Write the login so that only this user can read it."""
         path = _get_login_path(home)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        temporary = path.with_suffix(".new")
-        temporary.unlink(missing_ok=True)
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            json.dump(asdict(self), file)
-        temporary.replace(path)
+        write_atomically(path, json.dumps(asdict(self)), mode=PRIVATE)
 
 
 def _get_login_path(home: Home) -> Path:

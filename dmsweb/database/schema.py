@@ -25,6 +25,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.utils import Error
 
+from capabilities.rules.atomic_files import write_atomically
 from capabilities.rules.product import DMS, MANAGE, ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
@@ -162,12 +163,8 @@ def migrate_if_needed(progress: Callable[[str], None], verbosity: int = 0) -> bo
         require_known_migrations()
         for alias in settings.DATABASES:
             _migrate(alias, verbosity if alias == DEFAULT_DB_ALIAS else 0)
-    path: Path = settings.DMS_HOME.path(*RECORD)
-    temporary = path.with_suffix(".new")
-    temporary.write_text(
-        json.dumps({"fingerprint": hash_migration_files(), "applied": count_applied_migrations()})
-    )
-    temporary.replace(path)
+    record = {"fingerprint": hash_migration_files(), "applied": count_applied_migrations()}
+    write_atomically(settings.DMS_HOME.path(*RECORD), json.dumps(record))
     return True
 
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from capabilities.rules.atomic_files import write_atomically
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.launch.environment import (
     SetupError,
@@ -218,12 +219,12 @@ def copy_vendor(modules: Path, vendor: Path) -> None:
     """Copy the files that pages use from `modules`, and create the sprite of icons."""
     vendor.mkdir(parents=True, exist_ok=True)
     for source, name in COPIES.items():
-        _write_atomically(vendor / name, SOURCE_MAP.sub(b"", (modules / source).read_bytes()))
+        write_atomically(vendor / name, SOURCE_MAP.sub(b"", (modules / source).read_bytes()))
     (vendor / "inter" / "files").mkdir(parents=True, exist_ok=True)
     for pattern in FONT_FILES:
         for file in (modules / FONT).glob(pattern):
-            _write_atomically(vendor / "inter" / file.relative_to(modules / FONT), file.read_bytes())
-    _write_atomically(
+            write_atomically(vendor / "inter" / file.relative_to(modules / FONT), file.read_bytes())
+    write_atomically(
         vendor / "icons.svg", build_icon_sprite(modules / ICON_FOLDER, _read_icon_names()).encode()
     )
 
@@ -260,12 +261,6 @@ def _run_collectstatic() -> None:
         raise SetupError("collecting the static files failed; the lines above say why")
 
 
-def _write_atomically(path: Path, content: bytes) -> None:
-    temporary = path.with_name(f".{path.name}")
-    temporary.write_bytes(content)
-    temporary.replace(path)
-
-
 def _hash_files(files: list[Path]) -> str:
     return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
 
@@ -291,7 +286,7 @@ def _is_stamp_stale(stamp: Path, expected: str) -> bool:
 
 def _write_stamp(stamp: Path, content: str) -> None:
     # Replace the file instead of writing to it: a checkout copied with hard links must get its own stamp.
-    _write_atomically(stamp, content.encode())
+    write_atomically(stamp, content.encode())
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from capabilities.rules.atomic_files import write_atomically
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import (
@@ -54,9 +55,7 @@ class NullExecutor(BaseExecutor):
 
     def _write(self, execution_id: str, body: dict[str, Any]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True)
-        draft = self._path(execution_id).with_suffix(f".{threading.get_ident()}.new")
-        draft.write_text(json.dumps(body))
-        draft.replace(self._path(execution_id))
+        write_atomically(self._path(execution_id), json.dumps(body))
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Write the execution's file, unless it exists."""

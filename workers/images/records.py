@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import threading
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import write_atomically
 from deployments.storage.image.rules import PinnedImage
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
@@ -114,9 +114,7 @@ def load_build_record(folder: Path) -> PinnedImage:
 
 def _write(place: Path, text: str) -> None:
     place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    beside = place.with_name(f".{place.name}-{threading.get_ident()}")
-    beside.write_text(text)
-    beside.replace(place)
+    write_atomically(place, text)
 
 
 def record_use(folder: Path) -> None:

@@ -22,6 +22,7 @@ from pathlib import Path
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
+from capabilities.rules.atomic_files import write_atomically
 from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, describe_api_error
@@ -99,9 +100,7 @@ class AssignmentsFile:
             yield networks
             try:
                 self._path.parent.mkdir(parents=True, exist_ok=True)
-                temporary = self._path.with_suffix(".new")
-                temporary.write_text(json.dumps(asdict(networks)))
-                temporary.replace(self._path)
+                write_atomically(self._path, json.dumps(asdict(networks)))
             except OSError as error:
                 detail = f"the machine could not store the owners of its networks: {error}"
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error

@@ -26,6 +26,7 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import write_atomically
 from node.hosts.rules.lease import read_boot_clock_s
 from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError, Runtime
 from workers.executors.registry import get_executors
@@ -90,10 +91,7 @@ class Fence:
             "staying": sorted(lease.staying),
             "deadlines_s": dict(lease.deadlines_s),
         }
-        path = self._file()
-        temporary = path.with_suffix(".new")
-        temporary.write_text(json.dumps(document))
-        temporary.replace(path)
+        write_atomically(self._file(), json.dumps(document))
 
     def clear_lease(self) -> None:
         """Delete the lease, because the worker stops on request."""

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.ciphers.modes import CTR
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -133,17 +134,7 @@ def write_keystore(path: Path, document: dict[str, object]) -> None:
 def write_private_file(path: Path, text: str) -> None:
     """Write `text` to `path`, readable only for the owner. Other processes see either the old file or the new one."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
+    write_atomically(path, text, mode=PRIVATE, is_durable=True)
 
 
 def read_keystore(path: Path) -> dict[str, object]:

@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.rules import SSH_SUFFIX
@@ -81,7 +82,7 @@ def write_config_block(file: Path, new: str) -> bool:
     before = os.fsdecode(file.read_bytes()) if file.exists() else ""
     after = BLOCK.sub(lambda _: new, before) if BLOCK.search(before) else new + before
     if after != before:
-        _write_atomically(file, os.fsencode(after), file.stat().st_mode & 0o777 if file.exists() else 0o600)
+        _write_file(file, os.fsencode(after), file.stat().st_mode & 0o777 if file.exists() else PRIVATE)
     return after != before
 
 
@@ -95,20 +96,15 @@ def ensure_host_key(folder: Path) -> None:
     key = Ed25519PrivateKey.generate()
     public = key.public_key().public_bytes(forms.Encoding.OpenSSH, forms.PublicFormat.OpenSSH)
     private = key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption())
-    _write_atomically(folder / HOST_KEY, private)
-    _write_atomically(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
+    _write_file(folder / HOST_KEY, private)
+    _write_file(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
 
 
 def copy_handover(folder: Path) -> None:
     """Put `handover` beside a configuration. The path of the original changes with the version of Python."""
-    _write_atomically(folder / HANDOVER_COPY, HANDOVER_SOURCE.read_bytes())
+    _write_file(folder / HANDOVER_COPY, HANDOVER_SOURCE.read_bytes())
 
 
-def _write_atomically(file: Path, data: bytes, mode: int = 0o600) -> None:
+def _write_file(file: Path, data: bytes, mode: int = PRIVATE) -> None:
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = file.with_name(f".{file.name}.{os.getpid()}")
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as written:
-        written.write(data)
-        written.flush()
-        os.fsync(written.fileno())
-    new.replace(file)
+    write_atomically(file, data, mode=mode, is_durable=True)

@@ -13,19 +13,13 @@ import signal
 from pathlib import Path
 from typing import IO, Any
 
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from dmsweb.home import Home
 
 
 def write_json(path: Path, document: Any) -> None:
     """Replace the content of `path` atomically by the document. Only its owner may read it, whatever the umask."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        temporary.touch(mode=0o600)
-        temporary.write_text(json.dumps(document, indent=1) + "\n")
-        temporary.replace(path)
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
+    write_atomically(path, json.dumps(document, indent=1) + "\n", mode=PRIVATE)
 
 
 def read_json(path: Path) -> dict[str, Any]:

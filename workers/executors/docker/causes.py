@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import socket
 import struct
 from contextlib import suppress
@@ -30,6 +29,7 @@ import psutil
 from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import write_atomically
 from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -51,9 +51,7 @@ class ExitCauseStore:
         path = self._path(execution_id)
         if path.exists():
             return False
-        temporary = path.with_suffix(f".{os.getpid()}")
-        temporary.write_text(json.dumps({"cause": cause.value, "detail": detail}))
-        temporary.replace(path)
+        write_atomically(path, json.dumps({"cause": cause.value, "detail": detail}))
         return True
 
     def recall(self, execution_id: str) -> tuple[Cause, str] | None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
+from capabilities.rules.atomic_files import write_atomically
 from deployments.access.subnet.rules.wire import AddressShare, WireValue
 from workers.executors.base import Cause, ExecutorError
 
@@ -72,9 +73,7 @@ class MachineShareStore:
             return
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
-            temporary = self._folder / f"{deployment_id}.new"
-            temporary.write_text(part.model_dump_json())
-            temporary.replace(self._folder / deployment_id)
+            write_atomically(self._folder / deployment_id, part.model_dump_json())
         except OSError as error:
             detail = f"the machine could not store its part of the private network: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from docker.errors import APIError
 
+from capabilities.rules.atomic_files import write_atomically
 from deployments.access.logs.query import LogQuery
 from node.allowance.rules import DEFAULT_RIGHTS
 from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutorError
@@ -232,7 +233,7 @@ class Resumptions:
         after_ns = max((at_ns for pieces in last for at_ns, _, _ in pieces), default=0)
         started = str(container["State"]["StartedAt"])
         self._folder.mkdir(parents=True, exist_ok=True)
-        temporary = self._folder / f"{name}.new"
-        temporary.write_text(json.dumps(asdict(ResumedAttempt(execution_id, started, after_ns))))
-        temporary.replace(self._folder / name)
+        write_atomically(
+            self._folder / name, json.dumps(asdict(ResumedAttempt(execution_id, started, after_ns)))
+        )
         client.rename(container["Id"], name)
