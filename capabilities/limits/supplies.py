@@ -23,6 +23,7 @@ from django.core.cache import cache
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.locks import hold_cache_lock
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder, Holdings, Release, Supply
 
@@ -177,9 +178,9 @@ class SharedSupply(Supply):
                 if time.monotonic() >= due:
                     groups, due = list(self._leased), time.monotonic() + every_s
             try:
-                for at in range(0, len(groups), BATCH):
+                for batch in split_into_batches(groups, BATCH):
                     with hold_cache_lock(self.setting):
-                        self._write_leases(self._read_other_leases(groups[at : at + BATCH]))
+                        self._write_leases(self._read_other_leases(batch))
             except Exception:
                 logger.exception("the leases of %s are not renewed", self.what)
                 time.sleep(every_s)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,7 @@ from django.apps import apps
 from django.conf import settings
 from django.db import DataError, connections, models, transaction
 
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.schema import migrate_if_needed
 from dmsweb.setup.completeness import require_matching_home
@@ -60,8 +60,7 @@ def _build_sqlite_settings(file: Path) -> dict[str, Any]:
 def _read_batches(model: type[models.Model]) -> Iterator[Sequence[Any]]:
     alias = _format_sqlite_alias(getattr(model, "database", NEW))
     rows = model._base_manager.using(alias).order_by("pk").iterator(AT_ONCE)
-    while batch := list(islice(rows, AT_ONCE)):
-        yield batch
+    return split_into_batches(rows, AT_ONCE)
 
 
 def _write(model: type[models.Model], rows: Sequence[Any]) -> None:

@@ -16,6 +16,7 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
 from deployments.access.open.publishing import delete_publications
 from deployments.billing.usage.services import store_final_usage
 from deployments.lifecycle.chain.selectors import list_open_waits
@@ -50,11 +51,8 @@ DELETE_BATCH_SIZE = 2_000
 
 def delete_ended_deployments(keys: Iterable[str], *, actor: str) -> int:
     """Delete the deployments of `keys` that have ended; return their number."""
-    deployment_ids = list(keys)
-    deleted = 0
-    for start in range(0, len(deployment_ids), MARK_BATCH_SIZE):
-        deleted += _mark_deleted(deployment_ids[start : start + MARK_BATCH_SIZE], actor)
-    return deleted
+    # `keys` may be a query that the deletion changes, so it is read first.
+    return sum(_mark_deleted(batch, actor) for batch in split_into_batches(list(keys), MARK_BATCH_SIZE))
 
 
 def prune_old_deployments(now: datetime) -> int:

@@ -18,6 +18,7 @@ from django.utils.http import content_disposition_header
 from django.utils.text import slugify
 
 from capabilities.models import Identity
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.logs.query import LogQuery
@@ -79,8 +80,8 @@ def _iter_archive_entries(array: Array, stopped: Callable[[], bool]) -> Iterator
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
     several = len(deserialize_ensemble(array.ensemble).allocations) > 1
     tries = list(ended.values_list("index", "deployment"))
-    for start in range(0, len(tries), BATCH):
-        indices = {key: index for index, key in tries[start : start + BATCH]}
+    for batch in split_into_batches(tries, BATCH):
+        indices = {key: index for index, key in batch}
         rows = Allocation.objects.filter(deployment__in=indices, current=True).exclude(attempt=0)
         for row in sorted(
             rows.select_related("node", "deployment"), key=lambda row: indices[row.deployment_id]

@@ -29,6 +29,7 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import (
     RepositoryAddress,
@@ -168,8 +169,8 @@ class Restic:
 
     def forget(self, snapshots: Sequence[str]) -> None:
         """Delete snapshots. Their data stays until `prune`."""
-        for first in range(0, len(snapshots), FORGET_AT_ONCE):
-            self._run("forget", "--", *snapshots[first : first + FORGET_AT_ONCE])
+        for batch in split_into_batches(snapshots, FORGET_AT_ONCE):
+            self._run("forget", "--", *batch)
 
     def prune(self) -> None:
         """Delete the data that no snapshot needs."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.progress import Progress, build_blocked_progress
@@ -22,7 +23,6 @@ from node.workers.stopping import sleep_unless_stopping
 from workers.storage.files.reuse import iter_local_candidates
 from workers.storage.files.sources import ChunkSource
 from workers.storage.files.store import BundleStore
-from workers.storage.groups import split_into_groups
 
 MIB: Final = 1 << 20
 PAUSE_S: Final = 1.0
@@ -67,7 +67,7 @@ class BundleFetcher:
         self._fetch_chunks(sizes)
 
     def _fetch_chunks(self, sizes: dict[str, int]) -> None:
-        for batch in split_into_groups(sizes.items(), CHUNKS_PER_REQUEST_MAX):
+        for batch in split_into_batches(sizes.items(), CHUNKS_PER_REQUEST_MAX):
             self._fetch_batch(dict(batch))
 
     def _fetch_batch(self, sizes: dict[str, int]) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
@@ -18,7 +19,6 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.sending import PeerRequest, ask_many
 from node.selectors import get_own_site_name
-from workers.storage.groups import split_into_groups
 from workers.streams.node import read_node_stream
 from workers.streams.site_download import STREAM_SINCE, read_download, request_download_ticket
 from workers.streams.stream_requests import Chunks
@@ -77,7 +77,7 @@ def fetch_chunks_from_site(
     """Yield the chunks that a behavior of another site gives: in a stream, or with several messages at a time."""
     messages = (
         data
-        for batch in split_into_groups(groups, NUMBERS.files_asks_at_once)
+        for batch in split_into_batches(groups, NUMBERS.files_asks_at_once)
         for data in _fetch_in_messages(peer, behavior, request, batch)
     )
     # One group fits into the message that would bring the ticket.
@@ -117,6 +117,6 @@ class HostSource:
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the host node sends. They wait in Redis, so each request is small."""
-        for batch in split_into_groups(groups, NUMBERS.files_asks_at_once):
+        for batch in split_into_batches(groups, NUMBERS.files_asks_at_once):
             chunks = tuple(chunk for group in batch for chunk in group)
             yield from read_node_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))

@@ -17,13 +17,13 @@ from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
 from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, compute_chunk_digest
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS
 from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files
 from node.volume.person_keys import derive_keeper_folder, extract_owner_folder
-from workers.storage.groups import split_into_groups
 from workers.storage.site import objects
 from workers.storage.site.objects import ROWS_AT_ONCE, ObjectUpload
 
@@ -66,7 +66,7 @@ class StoredChunks:
     def load_chunk_sizes(self, digests: Iterable[str]) -> dict[str, int]:
         """Return the size of those chunks that are there, and keep them for a while."""
         sizes: dict[str, int] = {}
-        for batch in split_into_groups(digests, ROWS_AT_ONCE):
+        for batch in split_into_batches(digests, ROWS_AT_ONCE):
             rows = self._touch_rows([PARTS + digest for digest in batch])
             sizes |= {name.removeprefix(PARTS): size for name, size in rows.values_list("name", "size_bytes")}
         return sizes
@@ -76,7 +76,7 @@ class StoredChunks:
         if find_current_storage() is None:
             return
         stored_sizes = self.load_chunk_sizes(digests)
-        for batch in split_into_groups(
+        for batch in split_into_batches(
             (digest for digest in digests if digest not in stored_sizes), CHUNKS_AT_ONCE
         ):
             objects.upload_objects(
@@ -124,7 +124,7 @@ class StoredChunks:
         obsolete = [
             name for name in rows.values_list("name", flat=True) if not needed(name.removeprefix(PARTS))
         ]
-        for batch in split_into_groups(obsolete, ROWS_AT_ONCE):
+        for batch in split_into_batches(obsolete, ROWS_AT_ONCE):
             drop_stored_files(rows.filter(name__in=batch))
 
     def _select_rows(self, kind: str) -> QuerySet[StoredFile]:

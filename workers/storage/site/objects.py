@@ -22,6 +22,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
 from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import build_object_key
 from node.storage.selectors import find_current_storage, list_stored_files
@@ -210,6 +211,6 @@ def reconcile_stored_objects(storage: SiteStorage) -> int:
     # The listing gets as much time as 4 KiB for each object would.
     run_storage_operations(storage, [check_listing], size_bytes=len(expected) << 12)
     missing = list(expected.values())
-    for at in range(0, len(missing), ROWS_AT_ONCE):
-        mark_objects_lost(missing[at : at + ROWS_AT_ONCE])
+    for batch in split_into_batches(missing, ROWS_AT_ONCE):
+        mark_objects_lost(batch)
     return len(missing)

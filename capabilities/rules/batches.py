@@ -9,8 +9,8 @@ from typing import TypeVar
 Item = TypeVar("Item")
 
 
-def split_into_groups(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
+def split_into_batches(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
     """Yield lists of `size` items; the last may have fewer."""
     rest = iter(items)
-    while group := list(islice(rest, size)):
-        yield group
+    while batch := list(islice(rest, size)):
+        yield batch
