@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
-from dmsweb.api.limits import Application, Receive, Scope, Send, read_with_timeout
+from dmsweb.api.limits import Application, Receive, Scope, Send, read_with_timeout, send_asgi_json
 from node.actors.rules.limits import compute_rate_limit_key
 
 PATH = "/api/v1/actor/width"
@@ -31,10 +28,10 @@ class BandwidthProbeMiddleware:
             with await MEASUREMENTS.ahold_slot((compute_rate_limit_key((scope.get("client") or ("",))[0]),)):
                 count = await read_with_timeout(_count_body_bytes(receive), self._within_s)
         except Refusal as refusal:
-            await _send_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
+            await send_asgi_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
         if count is not None:
-            await _send_json(send, 200, {"bytes": count}, b"application/json")
+            await send_asgi_json(send, 200, {"bytes": count}, b"application/json")
 
 
 async def _count_body_bytes(receive: Receive) -> int | None:
@@ -47,14 +44,3 @@ async def _count_body_bytes(receive: Receive) -> int | None:
         count += len(message.get("body", b""))
         if not message.get("more_body"):
             return count
-
-
-async def _send_json(send: Send, status: int, document: dict[str, Any], content_type: bytes) -> None:
-    body = json.dumps(document).encode()
-    headers = [
-        (b"content-type", content_type),
-        (b"content-length", b"%d" % len(body)),
-        (b"cache-control", b"no-store"),
-    ]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": body})

@@ -127,6 +127,18 @@ class BodyLength:
             await self._application({**scope, "headers": headers}, replay_body(body, receive), send)
 
 
+async def send_asgi_json(send: Send, status: int, document: object, content_type: bytes) -> None:
+    """Answer with a JSON document that no cache may keep."""
+    body = json.dumps(document).encode()
+    headers = [
+        (b"content-type", content_type),
+        (b"content-length", b"%d" % len(body)),
+        (b"cache-control", b"no-store"),
+    ]
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.body", "body": body})
+
+
 async def send_asgi_refusal(send: Send, refusal: Refusal) -> None:
     """Answer with a problem document, and close the connection: the body may still be on its way."""
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]

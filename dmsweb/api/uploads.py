@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, MutableMapping
@@ -37,7 +36,15 @@ from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.files.services import open_store_for_upload
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
-from dmsweb.api.limits import Application, BodyRefusedError, Receive, Scope, Send, read_with_timeout
+from dmsweb.api.limits import (
+    Application,
+    BodyRefusedError,
+    Receive,
+    Scope,
+    Send,
+    read_with_timeout,
+    send_asgi_json,
+)
 from dmsweb.api.parsing import FileParts
 from dmsweb.sockets.access import UserAccess, get_request_access
 from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
@@ -114,9 +121,9 @@ class UploadMiddleware:
                     and size <= NUMBERS.files_request_max_bytes
                 ):
                     await read_with_timeout(receive_counted(), NUMBERS.request_body_timeout_s)
-            await _send_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
+            await send_asgi_json(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
-        await _send_json(send, 201 if is_archive else 200, document, b"application/json")
+        await send_asgi_json(send, 201 if is_archive else 200, document, b"application/json")
 
     async def _store_chunk_body(self, store: FileStore, receive: Receive) -> object:
         names: list[str] = []
@@ -249,14 +256,3 @@ def _store_chunks(store: FileStore, batch: list[bytes]) -> list[str]:
         return store.add_all(batch)
     finally:
         close_database_connection()
-
-
-async def _send_json(send: Send, status: int, document: object, content_type: bytes) -> None:
-    body = json.dumps(document).encode()
-    headers = [
-        (b"content-type", content_type),
-        (b"content-length", b"%d" % len(body)),
-        (b"cache-control", b"no-store"),
-    ]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": body})
