@@ -51,6 +51,18 @@ class Seconds(FiniteNumber):
         return super().convert(value if span is None else span, param, ctx)
 
 
+deadline_option = click.option(
+    "--deadline",
+    "-t",
+    type=Seconds(),
+    default=None,
+    help="Fail if its start makes no progress for this many seconds; default: 600.",
+)
+queue_option = click.option(
+    "--queue", is_flag=True, help="If no node has enough free capacity now, wait in the queue."
+)
+
+
 def make_wait_timeout_option(default_s: float) -> Callable[[Command], Command]:
     """Return the option --timeout of a verb that waits for a start."""
     return click.option(

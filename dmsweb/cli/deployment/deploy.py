@@ -14,7 +14,7 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.array.follower import ArrayFollower, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.on_option import on_option
-from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
+from dmsweb.cli.common.options import Seconds, deadline_option, make_wait_timeout_option, queue_option
 from dmsweb.cli.common.reset_option import build_reset_fields, reset_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
@@ -41,13 +41,7 @@ from dmsweb.client.submission import DeploymentOptions
     default="",
     help="Name of the deployment; default: metadata.name, else the names of its allocations.",
 )
-@click.option(
-    "--deadline",
-    "-t",
-    type=Seconds(),
-    default=None,
-    help="Fail if its start makes no progress for this many seconds; default: 600.",
-)
+@deadline_option
 @click.option(
     "--max-runtime", type=Seconds(0), default=None, help="Seconds for which it may run; then it is shut down."
 )
@@ -57,7 +51,7 @@ from dmsweb.client.submission import DeploymentOptions
     metavar="ORG/TEAM",
     help="Team whose members see the deployment, too. With --replace, '' removes a schedule from its team.",
 )
-@click.option("--queue", is_flag=True, help="If no node has enough free capacity now, wait in the queue.")
+@queue_option
 @click.option(
     "--queue-for",
     type=Seconds(0),

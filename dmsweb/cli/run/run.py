@@ -21,7 +21,7 @@ from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.on_option import on_option
-from dmsweb.cli.common.options import FiniteNumber, Seconds
+from dmsweb.cli.common.options import FiniteNumber, Seconds, deadline_option, queue_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import fetch_display_name
 from dmsweb.cli.deployment.show import print_inherited_publications
@@ -221,14 +221,8 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     help="Delete the deployment and its log at the end, unless output or results could not come back; default: keep.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the command keeps running.")
-@click.option("--queue", is_flag=True, help="If no node has enough free capacity now, wait in the queue.")
-@click.option(
-    "--deadline",
-    "-t",
-    type=Seconds(),
-    default=None,
-    help="Fail if its start makes no progress for this many seconds; default: 600.",
-)
+@queue_option
+@deadline_option
 @click.option(
     "--timeout",
     type=Seconds(0),
