@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.backoff import compute_backoff_s
 
 
 class ScoreEvent(StrEnum):
@@ -122,7 +123,7 @@ def apply_score_event(score: PeerScore, event: ScoreEvent, now: float, count: fl
     score = replace(score, counts={**score.counts, event: score.counts.get(event, 0.0) + count})
     if score.is_banned(now) or compute_total_score(score, now) > NUMBERS.score_graylist:
         return score
-    lasts_s = min(NUMBERS.ban_max_s, NUMBERS.ban_s * 2.0 ** min(score.bans, 20))
+    lasts_s = compute_backoff_s(score.bans, NUMBERS.ban_s, NUMBERS.ban_max_s)
     worst = min(list_score_components(score, now), key=lambda line: line.worth)
     text = f"{worst.words}: {worst.count:.0f}, worth {worst.worth:.0f}"
     return replace(score, bans=score.bans + 1, banned_until=now + lasts_s, ban_reason=text)

@@ -27,6 +27,7 @@ from django.utils import timezone
 from capabilities.config.garbage_collection import pause_gc_while_loading
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
+from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from node.models import NetworkHost
 from node.peers.services import host
@@ -59,7 +60,7 @@ class HostRunner:
 
     def run(self) -> None:
         """Run the loop in this thread, again after each fault."""
-        pause_s = NUMBERS.p2p_restart_backoff_s
+        retries = 0
         while not self._stop.is_set():
             if not self._try_take_lease(running=False):
                 self._stop.wait(NUMBERS.p2p_beat_s)
@@ -71,9 +72,12 @@ class HostRunner:
             if reason:
                 self._record_state(State.FAILED, reason)
             if (timezone.now() - started_at).total_seconds() > NUMBERS.p2p_restart_backoff_max_s:
-                pause_s = NUMBERS.p2p_restart_backoff_s
+                retries = 0
+            pause_s = compute_backoff_s(
+                retries, NUMBERS.p2p_restart_backoff_s, NUMBERS.p2p_restart_backoff_max_s
+            )
             self._stop.wait(pause_s * random.uniform(0.5, 1.0))  # noqa: S311 - spreads load, guards nothing
-            pause_s = min(pause_s * 2, NUMBERS.p2p_restart_backoff_max_s)
+            retries += 1
         self._release_lease()
 
     def _run_once(self) -> str:

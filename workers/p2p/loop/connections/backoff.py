@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from capabilities.rules.backoff import compute_backoff_s
+
 
 @dataclass(slots=True)
 class Backoff:
@@ -16,7 +18,7 @@ class Backoff:
 
     def record_failure(self, now: float, fraction: float) -> None:
         """Record a failed try and set the time of the next one."""
-        pause_s = min(self.most_s, self.first_s * float(2 ** min(self.failed, 16)))
+        pause_s = compute_backoff_s(self.failed, self.first_s, self.most_s)
         self.failed += 1
         self.due_at = now + pause_s * (0.5 + fraction / 2)
 
