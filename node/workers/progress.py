@@ -8,17 +8,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from node.machine.rules.quantities import format_mebibytes
+
 REPORT_EVERY_S: Final = 1.0
 Reporter = Callable[[str], None]
 
 
 def ignore_progress(text: str) -> None:
     """Report to nobody."""
-
-
-def format_mib(size_bytes: int) -> str:
-    """Return a size in a unit that is small enough to change on a slow line."""
-    return f"{size_bytes / (1 << 20):.1f} MiB"
 
 
 class ByteProgress:
@@ -39,7 +36,7 @@ class ByteProgress:
         self._size_bytes += size_bytes
         if (now := time.monotonic()) - self._reported_at >= REPORT_EVERY_S:
             self._reported_at = now
-            self._report(f"{self._step}: {format_mib(self._size_bytes)}")
+            self._report(f"{self._step}: {format_mebibytes(self._size_bytes)}")
 
 
 def publish_progress(lock: Path, report: Reporter, text: str) -> None:

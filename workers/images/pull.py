@@ -11,8 +11,9 @@ from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import FETCH
+from node.machine.rules.quantities import format_mebibytes
 from node.workers.locks import hold_file_lock
-from node.workers.progress import REPORT_EVERY_S, Reporter, format_mib
+from node.workers.progress import REPORT_EVERY_S, Reporter
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import EngineEvent
@@ -58,9 +59,7 @@ class _PullReporter:
     def _describe(self) -> str:
         others_bytes = _PullReporter._all_bytes - self._all_bytes_before - self._tracker.downloaded_bytes
         if self._tracker.is_queued and others_bytes > 0:
-            return (
-                f"{self._tracker.describe()}, behind other pulls with {format_mib(others_bytes)} downloaded"
-            )
+            return f"{self._tracker.describe()}, behind other pulls with {format_mebibytes(others_bytes)} downloaded"
         return self._tracker.describe()
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.product import DMS
-from node.workers.progress import format_mib
+from node.machine.rules.quantities import format_mebibytes
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import FULL_HINT
 from workers.executors.docker.rules.documents import EngineEvent
@@ -86,7 +86,7 @@ class PullProgress:
 
     def describe(self) -> str:
         """Return the progress for people. A percent of a large image can take longer than a deadline."""
-        downloaded = f"{format_mib(self.downloaded_bytes)} downloaded" if self.downloaded_bytes else ""
+        downloaded = f"{format_mebibytes(self.downloaded_bytes)} downloaded" if self.downloaded_bytes else ""
         return ", ".join(filter(None, (f"image {self._percent} %", downloaded, self._unpacking)))
 
     def feed(self, event: EngineEvent) -> int | None:
@@ -111,7 +111,7 @@ class PullProgress:
         elif status == "Extracting" and current:
             # With containerd's store, the engine counts seconds and has no total.
             self._unpacking = (
-                f"unpacking {format_mib(int(current))}" if total else f"unpacking for {current:g} s"
+                f"unpacking {format_mebibytes(int(current))}" if total else f"unpacking for {current:g} s"
             )
         elif status in DONE:
             self._downloaded_bytes[layer] = self._sizes.get(layer, 0)

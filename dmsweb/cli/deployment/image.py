@@ -13,15 +13,11 @@ from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
 from dmsweb.client import answers
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.machine.rules.quantities import format_mebibytes
 
 image = create_command_group(
     "image", help="List container images, pull one in advance, or delete one that nothing uses."
 )
-
-
-def format_mebibytes(bytes_: int) -> str:
-    """Return a size for people."""
-    return f"{bytes_ / (1 << 20):,.1f} MiB"
 
 
 def _format_image_users(item: answers.ImageItem) -> str:

@@ -12,10 +12,10 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
-from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.client import answers
 from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.machine.rules.quantities import format_mebibytes
 
 volume = create_command_group(
     "volumes",

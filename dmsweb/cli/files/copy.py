@@ -26,6 +26,7 @@ from dmsweb.client.files.results import FROM_WORKLOAD, iter_response_chunks, ope
 from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
 from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
 from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
@@ -223,5 +224,5 @@ def _report_copy(session: Session, totals: dict[str, int], target: str, left_out
         session.output.print_json(totals)
     else:
         files = f"{totals['files']} file{'' if totals['files'] == 1 else 's'}"
-        session.output.log(f"copied {files} ({totals['bytes'] / (1 << 20):,.1f} MiB) to {target}")
+        session.output.log(f"copied {files} ({format_mebibytes(totals['bytes'])}) to {target}")
     return int(bool(left_out))

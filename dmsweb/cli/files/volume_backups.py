@@ -11,11 +11,11 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, build_node_request, cli_command
-from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import volume, volume_selector_options, wait_for_volume_copy
 from dmsweb.client import answers
 from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.machine.rules.quantities import format_mebibytes
 
 __all__ = ["volume", "back_up_deployment_volumes"]
 SAVE: Final = "/dms/node/volume/backup"

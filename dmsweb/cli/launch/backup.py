@@ -22,6 +22,7 @@ from dmsweb.cli.launch.backups import (
     read_backup_credentials,
 )
 from node.backup.rules.location import RepositoryLocation
+from node.machine.rules.quantities import format_mebibytes
 
 STREAM = "-"
 PATHS_SHOWN = 10
@@ -62,7 +63,7 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
 
     def render(out: Output) -> None:
         out.print_line(
-            f"{target}: {size / (1 << 20):.1f} MiB, {len(manifest['files'])} files of the site {manifest['did']}"
+            f"{target}: {format_mebibytes(size)}, {len(manifest['files'])} files of the site {manifest['did']}"
         )
         for line in _describe_exclusions(manifest["left_out"]):
             out.print_line(line)

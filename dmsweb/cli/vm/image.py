@@ -13,10 +13,10 @@ from deployments.spec.ensemble.workload.files import is_http_url
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.client import answers
 from dmsweb.client.files.upload import upload_path
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.machine.rules.quantities import format_mebibytes
 
 image = create_command_group(
     "image", help="List, add and delete disk images, which ensembles name as `image: NAME`."

@@ -14,11 +14,11 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
 from dmsweb.cli.common.progress import TransferProgress
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import volume, volume_selector_options
 from dmsweb.client import answers
 from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.machine.rules.quantities import format_mebibytes
 
 LIST: Final = "/dms/node/volume/list/datasets"
 

@@ -11,11 +11,11 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.image import format_mebibytes
 from dmsweb.cli.deployment.volume import volume
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
+from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.tree import format_file_name
 
 if TYPE_CHECKING:

@@ -60,6 +60,11 @@ def format_byte_size(size: int, *, up: bool = False) -> str:
     return f"{size} B"
 
 
+def format_mebibytes(size: int) -> str:
+    """Return a size in a fixed unit, which suits a column and is small enough to show slow progress."""
+    return f"{size / (1 << 20):,.1f} MiB"
+
+
 def format_cores(centicores: int) -> str:
     """Return cores for people: `1 core`, `0.25 cores`."""
     return f"{_format_hundredths(centicores)} {'core' if centicores == 100 else 'cores'}"

@@ -28,7 +28,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
 from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_secret_placeholders
-from node.workers.progress import format_mib
+from node.machine.rules.quantities import format_mebibytes
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
@@ -140,7 +140,7 @@ class Workbench:
     def _report_progress(self) -> None:
         """Report the step with what it has printed and written, which shows that a long command is at work."""
         output = f"{self._output_bytes:,} bytes of output" if self._output_bytes else ""
-        files = f"{format_mib(self._written_in_step)} written" if self._written_in_step else ""
+        files = f"{format_mebibytes(self._written_in_step)} written" if self._written_in_step else ""
         progress, now = (
             build_image_progress(", ".join(filter(None, (self._step, output, files)))),
             time.monotonic(),

@@ -16,9 +16,9 @@ import httpcore
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.machine.rules.quantities import format_byte_size
+from node.machine.rules.quantities import format_byte_size, format_mebibytes
 from node.workers.locks import hold_file_lock_when_free
-from node.workers.progress import ByteProgress, format_mib
+from node.workers.progress import ByteProgress
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import get_response_header, open_public_url
@@ -50,7 +50,7 @@ def ensure_downloaded(
 
     def wait_for_other_download() -> None:
         _require_not_stopped(stopped)
-        report(f"waiting for the same download of another workload: {format_mib(_read_size(part))}")
+        report(f"waiting for the same download of another workload: {format_mebibytes(_read_size(part))}")
         sleep_unless_stopping(PAUSE_S)
 
     place = store.downloads_folder / checksum.replace(":", "-")

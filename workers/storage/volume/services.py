@@ -28,6 +28,7 @@ from deployments.remote.lending.leftovers import is_ended_site
 from deployments.rules import states
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.unnamed import VolumeBusyError
+from node.machine.rules.quantities import format_mebibytes
 from node.models import Node, Volume
 from node.volume.person_keys import split_person_key
 from node.volume.rules import JOB_CACHE_VOLUME
@@ -45,7 +46,6 @@ from node.volume.services import (
     sync_volume_rows,
 )
 from node.wake import format_node_queue
-from node.workers.progress import format_mib
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
 from workers.executors.registry import get_executors
@@ -234,7 +234,7 @@ def describe_volume_copy_wait(allocation: Allocation) -> str:
     if not sizes:
         return ""
     name = min(sizes)
-    arrived = f" ({format_mib(sizes[name])} so far)" if sizes[name] else ""
+    arrived = f" ({format_mebibytes(sizes[name])} so far)" if sizes[name] else ""
     return f"the volume {name} is copied{arrived}"
 
 
