@@ -59,6 +59,12 @@ class Oversize:
     scope: OversizeScope
     advice: str
 
+    def describe(self) -> str:
+        """Return the hint of the failed check."""
+        if self.scope is OversizeScope.ALL_MACHINES:
+            return f"no machine is this large: {self.advice}"
+        return f"this machine is too small: {self.advice}"
+
     def document(self) -> dict[str, str]:
         """Return the members that it adds to a failed check."""
         return {"oversize": self.scope.value, "oversize_advice": self.advice}

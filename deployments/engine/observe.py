@@ -39,7 +39,7 @@ from deployments.remote.lending.pauses import find_evicting_pauses
 from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
 from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, Cause
-from deployments.rules.progress import resolve_progress_kind
+from deployments.rules.progress import parse_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -256,7 +256,7 @@ def _build_instances(
             health_detail=row.health_detail,
             early_ends=row.early_ends,
             progress=row.progress,
-            progress_kind=resolve_progress_kind(row.progress_kind, row.progress),
+            progress_kind=parse_progress_kind(row.progress_kind),
             cause=row.reason,
             detail=row.detail,
             exit_code=row.exit_code,

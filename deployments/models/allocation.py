@@ -19,7 +19,7 @@ from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
 from deployments.rules.failures import Cause, describe_cause
 from deployments.rules.ports import PortBinding
-from deployments.rules.progress import ProgressKind, resolve_progress_kind
+from deployments.rules.progress import ProgressKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.fields.allocations import AllocationType
 from deployments.spec.ensemble.model import AllocationSpec
@@ -633,7 +633,7 @@ class Allocation(Recorded):
     @property
     def is_building_image(self) -> bool:
         """Whether its node is building its image."""
-        return resolve_progress_kind(self.progress_kind, self.progress) is ProgressKind.BUILDING
+        return self.progress_kind == ProgressKind.BUILDING
 
     @property
     def public_id(self) -> str:

@@ -7,7 +7,6 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.rules import legacy_text
 from capabilities.statement_columns import StatedReason
 from deployments.models.deployment import ARRAY_SERIES_PREFIX, Deployment
 from deployments.placement.consent.rules import Machines
@@ -193,8 +192,6 @@ class Array(StatedReason, Recorded):
     @property
     def is_storing_tasks(self) -> bool:
         """Whether it does not have all its tasks yet. `held_at` is then the time of the last batch."""
-        if self.reason_code is None:
-            return legacy_text.is_storing_tasks(self.reason)
         return self.reason_code == ArrayStoringTasks.code
 
     @property

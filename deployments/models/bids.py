@@ -70,9 +70,8 @@ class BidRequest(models.Model):
     late_sites = models.JSONField(
         "late sites",
         default=list,
-        null=True,
         blank=True,
-        help_text="The DIDs of the sites for which the round was too short. Null in rounds from before release 0.6.",
+        help_text="The DIDs of the sites for which the round was too short.",
     )
     own_only = models.TextField(
         "reason for own machines only",

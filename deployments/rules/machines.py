@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from capabilities.rules.legacy_text import describe_oversize
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason
 from deployments.rules.reasons import (
@@ -89,9 +88,7 @@ def _flag_oversized_nodes(missing: Sequence[str], reasons: Sequence[ReasonLine])
     for reason, oversize in parsed:
         if oversize and reason["subject"] not in could_fit:
             overall = Oversize(OversizeScope.ALL_MACHINES, oversize.advice)
-            flagged.append(
-                fill_reason_fields({**reason, **overall.document(), "hint": describe_oversize(overall)})
-            )
+            flagged.append(fill_reason_fields({**reason, **overall.document(), "hint": overall.describe()}))
         else:
             flagged.append(reason)
     return flagged

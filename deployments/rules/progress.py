@@ -6,8 +6,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from capabilities.rules import legacy_text
-
 
 class ProgressKind(StrEnum):
     """The meaning of a progress text for those who wait."""
@@ -45,20 +43,15 @@ NO_PROGRESS: Final = Progress()
 
 
 def build_image_progress(step: str = "") -> Progress:
-    """Return the progress of an image's build, in the words that releases before 0.6 recognise."""
-    prefix = legacy_text.BUILD_PROGRESS_PREFIX
-    return Progress(f"{prefix}: {step}" if step else prefix, ProgressKind.BUILDING)
+    """Return the progress of an image's build."""
+    return Progress(f"building its image: {step}" if step else "building its image", ProgressKind.BUILDING)
 
 
 def build_blocked_progress(obstacle: str) -> Progress:
     """Return the progress of a start that cannot go on."""
-    return Progress(f"{legacy_text.BLOCKED_PROGRESS_PREFIX}{obstacle}", ProgressKind.BLOCKED)
+    return Progress(f"waits: {obstacle}", ProgressKind.BLOCKED)
 
 
-def resolve_progress_kind(kind: str | None, text: str) -> ProgressKind:
-    """Return the kind of a stored or received progress. Releases before 0.6 store and send only its text."""
-    if kind:
-        return next((known for known in ProgressKind if known == kind), ProgressKind.WORKING)
-    if legacy_text.is_building_image(text):
-        return ProgressKind.BUILDING
-    return ProgressKind.BLOCKED if legacy_text.is_start_blocked(text) else ProgressKind.WORKING
+def parse_progress_kind(kind: str | None) -> ProgressKind:
+    """Return the kind of a stored or received progress. None, or one of a later release, counts as ordinary work."""
+    return next((known for known in ProgressKind if known == kind), ProgressKind.WORKING)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NotRequired, TypedDict, cast
 
-from capabilities.rules import legacy_text
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason
 
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
@@ -30,7 +29,6 @@ class ReasonLine(TypedDict):
     available: str
     hint: str
     passing: str
-    # Rows and sites of releases before 0.6 lack these. Use `read_oversize` and `read_shortage_cause`.
     oversize: NotRequired[str]
     oversize_advice: NotRequired[str]
     shortage_cause: NotRequired[str]
@@ -48,9 +46,7 @@ def build_reason_line(reason: Reason, *, subject: str = "", peer: str = "") -> R
 
 def read_oversize(line: ReasonLine) -> Oversize | None:
     """Return which machines are too small for the demand of a failed check, or None if it failed for another reason."""
-    if "oversize" not in line:
-        return legacy_text.parse_oversize_hint(line.get("hint", ""))
-    scope = next((scope for scope in OversizeScope if scope == line["oversize"]), None)
+    scope = next((scope for scope in OversizeScope if scope == line.get("oversize")), None)
     return Oversize(scope, line.get("oversize_advice", "")) if scope else None
 
 
@@ -58,13 +54,6 @@ def exceeds_all_machines(line: ReasonLine) -> bool:
     """Return whether no machine is large enough for the demand of a failed check."""
     oversize = read_oversize(line)
     return oversize is not None and oversize.scope is OversizeScope.ALL_MACHINES
-
-
-def read_shortage_cause(line: ReasonLine) -> str:
-    """Return who or what holds the capacity that a failed check lacks, or an empty string."""
-    if "shortage_cause" not in line:
-        return legacy_text.parse_shortage_causes(line.get("message", ""))
-    return line["shortage_cause"]
 
 
 def can_waiting_help(missing: Iterable[str], reasons: Iterable[ReasonLine]) -> bool:

@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.rules.progress import Progress, resolve_progress_kind
+from deployments.rules.progress import Progress, parse_progress_kind
 from deployments.statements.launch import StalledAfterRestart
 from node.machine.services.hardware import WORKER_STARTED
 from node.machine.services.ledger import clear_reservation_expiry
@@ -26,7 +26,7 @@ def record_start_progress(row: Allocation, progress: Progress, now: datetime) ->
 
     `row` still has the report before `progress`, and may be on this site or on another.
     """
-    earlier = Progress(row.progress, resolve_progress_kind(row.progress_kind, row.progress))
+    earlier = Progress(row.progress, parse_progress_kind(row.progress_kind))
     if row.status != states.AllocationStatus.PENDING or not progress.has_advanced_from(earlier):
         return
     if not row.node.site:

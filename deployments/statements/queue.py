@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from capabilities.rules.statements import Statement, statement
-from deployments.rules.reasons import ReasonLine, read_shortage_cause
+from deployments.rules.reasons import ReasonLine
 from deployments.statements.placement import FailedCheck, build_failed_check
 from node.pages.rules.formats import format_time_span
 
@@ -47,7 +47,7 @@ def _build_need(line: ReasonLine) -> Statement:
     if check in {"ports", "executor"}:
         return FailedCheck(check, message)
     if needed and available and check != "draining":
-        return Shortage(needed, available, read_shortage_cause(line))
+        return Shortage(needed, available, line.get("shortage_cause", ""))
     return build_failed_check(line)
 
 

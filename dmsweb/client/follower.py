@@ -19,7 +19,7 @@ from typing import TypedDict
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
-from deployments.rules.progress import ProgressKind, resolve_progress_kind
+from deployments.rules.progress import ProgressKind
 from deployments.rules.states import RUNNING, TERMINAL, UPDATING
 from dmsweb.client import answers
 from dmsweb.client.attempt_log import AttemptLog, Phase
@@ -273,7 +273,7 @@ class DeploymentFollower:
         if reason and (is_between_machines or deployment.get("awaits") or deployment.get("queued_at")):
             return Waiting(reason if reason.startswith("wait") else f"waiting: {reason}")
         for instance in live:
-            if instance["status"] == "pending" and _get_progress_kind(instance) is ProgressKind.BLOCKED:
+            if instance["status"] == "pending" and instance.get("progress_kind") == ProgressKind.BLOCKED:
                 return Waiting(f"{instance['name']} {instance['progress']}")
         for log in self._logs:
             if log.is_machine_unreachable and not log.has_ended:
@@ -345,7 +345,7 @@ def _find_newest_attempt(instance: answers.Allocation) -> int:
     attempt = instance["attempt"]
     if (
         instance["status"] in ("pending", "standby")
-        and _get_progress_kind(instance) is not ProgressKind.BUILDING
+        and instance.get("progress_kind") != ProgressKind.BUILDING
     ):
         return max(attempt - 1, 0)
     return attempt or 1  # the log of the first attempt begins with the build before it
@@ -383,7 +383,3 @@ def join_lines(
                 if line := buffers.pop(log).flush():
                     yield LogText(log, line)
         yield event
-
-
-def _get_progress_kind(instance: answers.Allocation) -> ProgressKind:
-    return resolve_progress_kind(instance.get("progress_kind"), instance.get("progress", ""))

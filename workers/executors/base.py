@@ -16,7 +16,6 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Protocol
 
-from capabilities.rules.legacy_text import ABSENT_RESULT_PREFIX
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import ExecCommand, Terminal
@@ -61,10 +60,10 @@ class ExecutorError(Exception):
 
 
 class AbsentPathError(ExecutorError):
-    """An execution has nothing at a path. Sites before release 0.6 recognise that by the start of the sentence."""
+    """An execution has nothing at a path."""
 
     def __init__(self, description: str) -> None:
-        super().__init__(Cause.GONE, f"{ABSENT_RESULT_PREFIX}{description}")
+        super().__init__(Cause.GONE, f"there is no {description}")
 
 
 class VolumeRescueError(Exception):

@@ -20,7 +20,6 @@ from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import BID_LATE, BID_NOT_REQUESTED
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest
 from deployments.placement.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
@@ -37,6 +36,8 @@ from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 logger = logging.getLogger(__name__)
 POLL_S = 0.05
+BID_LATE = "it has not answered in time"
+BID_NOT_REQUESTED = "this site was too busy to ask it in time"
 EVERYONE = Wave(0, 0.0, EVERYBODY)
 
 

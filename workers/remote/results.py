@@ -101,7 +101,7 @@ class SiteResultsSource:
             str(response.get("Version") or ""),
             int(response.get("Bytes") or 0),
             places,
-            parse_omissions(left_out, response.get("Omissions"), places),
+            parse_omissions(left_out, response.get("Omissions")),
             response.get("Awaited") is True,
         )
 

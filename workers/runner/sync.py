@@ -29,7 +29,7 @@ from deployments.lifecycle.allocation.services.reports import store_instance_rep
 from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK, wake_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.rules.progress import NO_PROGRESS, Progress, resolve_progress_kind
+from deployments.rules.progress import NO_PROGRESS, Progress, parse_progress_kind
 from deployments.services.batches import run_batch_isolating_failures
 from node.logger.rules.context import get_request_id
 from node.selectors import get_local_node_ids
@@ -295,9 +295,7 @@ def _build_tasks(
         instance = instances.get(action.assignment.key)
         if instance is None or instance.execution_id != action.assignment.execution_id:
             continue
-        progress = Progress(
-            instance.progress, resolve_progress_kind(instance.progress_kind, instance.progress)
-        )
+        progress = Progress(instance.progress, parse_progress_kind(instance.progress_kind))
         job = InstanceWork(instance, notify, progress=progress)
         tasks.append(RunningAction(action, job, request_ids.get(instance.deployment_id, "")))
     return tasks

@@ -97,8 +97,6 @@ def _seal_value(value: str) -> str:
 
 
 def _unseal_value(value: str) -> str:
-    if not value.startswith(SEALED):  # an earlier release has issued the ticket
-        return value
     return unseal_secret(bytes.fromhex(value.removeprefix(SEALED)), PURPOSE).decode()
 
 

@@ -56,7 +56,7 @@ from deployments.rules.failures import (
 )
 from deployments.rules.node_notices import has_node_notice, load_node_notices
 from deployments.rules.pins import dump_pins
-from deployments.rules.progress import Progress, resolve_progress_kind
+from deployments.rules.progress import Progress, parse_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -188,7 +188,7 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
                 # Later numbers belong to its successor, and so do the logs and results stored under them.
                 observed = replace(observed, attempt=row.attempt)
             if observed.status == Status.PENDING:
-                kind = resolve_progress_kind(observed.progress_kind, observed.progress)
+                kind = parse_progress_kind(observed.progress_kind)
                 row.deployment = part.deployment
                 record_start_progress(row, Progress(observed.progress, kind), now)
             changed |= _store_observed_state(part.deployment, row, observed)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum
+from itertools import chain, repeat
 from typing import Any, Self, TypedDict
 
-from capabilities.rules import legacy_text
 from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.formats.paths import normalize_from_root
 
@@ -38,7 +38,7 @@ class Omission:
     @classmethod
     def for_retained_path(cls, path: str) -> Self:
         """Return the omission of a path that is complete only where the allocation ran."""
-        return cls(legacy_text.describe_retained_path(path), OmissionKind.RETAINED, path)
+        return cls(f"cp can still fetch all of {path} from where it ran", OmissionKind.RETAINED, path)
 
     @property
     def is_loss(self) -> bool:
@@ -51,13 +51,10 @@ def dump_omissions(omissions: Iterable[Omission]) -> list[OmissionDocument]:
     return [{"kind": omission.kind.value, "path": omission.path} for omission in omissions]
 
 
-def parse_omissions(
-    left_out: Sequence[str], documents: object, places: Sequence[str]
-) -> tuple[Omission, ...]:
-    """Return the omissions of an event or a message. Releases before 0.6 have only the sentences."""
-    if not isinstance(documents, list) or len(documents) < len(left_out):
-        return tuple(_parse_legacy_omission(text, places) for text in left_out)
-    return tuple(map(_parse_omission, left_out, documents))
+def parse_omissions(left_out: Sequence[str], documents: object) -> tuple[Omission, ...]:
+    """Return the omissions of an event or a message, one for each sentence."""
+    facts = chain(documents if isinstance(documents, list) else (), repeat(None))
+    return tuple(map(_parse_omission, left_out, facts))
 
 
 def _parse_omission(text: str, document: object) -> Omission:
@@ -65,15 +62,6 @@ def _parse_omission(text: str, document: object) -> Omission:
     fields = document if isinstance(document, dict) else {}
     kind = next((kind for kind in OmissionKind if kind == fields.get("kind")), OmissionKind.LOST)
     return Omission(text, kind, str(fields.get("path") or "")[:PATH_MAX])
-
-
-def _parse_legacy_omission(text: str, places: Sequence[str]) -> Omission:
-    if legacy_text.is_absent_result(text):
-        return Omission(text, OmissionKind.ABSENT)
-    if path := legacy_text.parse_retained_path(text):
-        return Omission(text, OmissionKind.RETAINED, path)
-    mentioned = (place for place in places if place and legacy_text.mentions_result_path(text, place))
-    return Omission(text, OmissionKind.LOST, next(mentioned, ""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +83,10 @@ class AttemptResults:
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:
         """Return the results that the data of a timeline event describes."""
-        places = tuple(document.get("places", ()))
         return cls(
             size=document.get("size", 0),
-            places=places,
-            omissions=parse_omissions(document.get("left_out", ()), document.get("omissions"), places),
+            places=tuple(document.get("places", ())),
+            omissions=parse_omissions(document.get("left_out", ()), document.get("omissions")),
             sifted=document.get("sifted", False),
             attempt=document.get("attempt", 0),
             paths=tuple(document.get("paths", ())),

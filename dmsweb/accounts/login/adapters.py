@@ -110,9 +110,7 @@ class FactorAdapter(DefaultMFAAdapter):  # type: ignore[misc]
         return SEALED + custody.seal_secret(text.encode(), FACTOR).hex()
 
     def decrypt(self, encrypted_text: str) -> str:
-        """Decrypt the text; return text that an earlier release stored unencrypted as it is."""
-        if not encrypted_text.startswith(SEALED):
-            return encrypted_text
+        """Decrypt the text with the site's key."""
         return custody.unseal_secret(bytes.fromhex(encrypted_text.removeprefix(SEALED)), FACTOR).decode()
 
 

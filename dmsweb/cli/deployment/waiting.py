@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.progress import NO_PROGRESS, Progress, resolve_progress_kind
+from deployments.rules.progress import NO_PROGRESS, Progress, parse_progress_kind
 from deployments.rules.states import TERMINAL
 from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.options import RenewedTimeout
@@ -102,7 +102,7 @@ class EventPrinter:
         for row in rows:
             if row["status"] == "pending" and not row.get("early_ends"):
                 text = row.get("progress", "")
-                progress = Progress(text, resolve_progress_kind(row.get("progress_kind"), text))
+                progress = Progress(text, parse_progress_kind(row.get("progress_kind")))
                 if progress.has_advanced_from(self._progress.get(row["name"], NO_PROGRESS)):
                     self._advanced_at = time.monotonic()
                 self._progress[row["name"]] = progress

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from capabilities.rules.legacy_text import mentions_killed_process
 from capabilities.rules.product import DMS
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
@@ -54,15 +53,9 @@ def explain_failure(
         output.report_problem(document["reason"] or "failed")
         for hint in dict.fromkeys(filter(None, (reason.get("hint") for reason in document["reasons"]))):
             output.log(f"  hint: {hint}")
-    elif _had_oom_kill(instances[0]):
+    elif instances[0].get("had_oom_kill"):
         # The program has ended with its own exit code, so it keeps its results only with --resume.
         hint = f"continue with more memory: {DMS} deployments resize {deployment_id[:8]} --ram SIZE --resume"
         output.print_problem({"detail": instances[0]["detail"], "hint": hint})
     elif at_terminal:  # a script gets only the command's own output
         print_placement_warnings(session, document.get("warnings", []), with_rights=True)
-
-
-def _had_oom_kill(instance: answers.Allocation) -> bool:
-    """Return whether one of its processes was killed for memory. Releases before 0.6 say that only in words."""
-    had_oom_kill = instance.get("had_oom_kill")
-    return mentions_killed_process(instance["detail"]) if had_oom_kill is None else had_oom_kill

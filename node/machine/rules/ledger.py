@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict, cast
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.legacy_text import append_shortage_cause, describe_oversize
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason, Refusal
 from node.machine.rules.gpu_choice import GpuSupply
@@ -253,7 +252,7 @@ def _annotate_permanent_gaps(
         ask_less = f"ask for {offer_gap.available} or less"
         if gap.path in beyond_machine:
             oversize = Oversize(OversizeScope.THIS_MACHINE, ask_less)
-            return replace(gap, hint=describe_oversize(oversize), oversize=oversize)
+            return replace(gap, hint=oversize.describe(), oversize=oversize)
         return _add_shortage_cause(
             gap,
             "the machine has enough, but its offer does not",
@@ -267,7 +266,7 @@ def _add_shortage_cause(gap: Reason, cause: str, *, hint: str) -> Reason:
     """Return the gap with one more thing that holds the missing capacity, and with a new hint."""
     return replace(
         gap,
-        message=append_shortage_cause(gap.message, cause),
+        message=f"{gap.message}; {cause}",
         shortage_cause="; ".join(filter(None, (gap.shortage_cause, cause))),
         hint=hint,
     )

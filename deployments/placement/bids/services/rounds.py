@@ -14,7 +14,6 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.legacy_text import is_bid_timeout
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from deployments.billing.cost.services.coverage import ContractCoverage, ContractProviders
@@ -426,8 +425,6 @@ def record_unanswered_site(request: BidRequest, did: str, reason: str, *, late: 
 
 def list_late_sites(request: BidRequest) -> list[str]:
     """Return the sites for which a round was too short. They have not refused."""
-    if request.late_sites is None:
-        return [did for did, reason in request.unanswered.items() if is_bid_timeout(reason)]
     # A late site whose answer has come after all is no longer among the unanswered ones.
     return [did for did in request.late_sites if did in request.unanswered]
 

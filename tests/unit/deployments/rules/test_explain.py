@@ -132,12 +132,3 @@ def test_queue_names_the_shortage_cause_of_the_field_and_not_of_the_message(caus
     assert (
         str(build_queue_reason([build_reason_line(reason)])) == f"waiting: 2 GiB wanted, 1 GiB free{suffix}"
     )
-
-
-def test_failed_check_of_release_0_5_has_its_facts_in_its_sentences() -> None:
-    line = fill_reason_fields(
-        {"check": "disk", "message": "too little; volumes hold it", "needed": "2 GiB", "available": "1 GiB"}
-        | {"hint": "this machine is too small: ask for less"}
-    )
-    assert read_oversize(line) == Oversize(OversizeScope.THIS_MACHINE, "ask for less")
-    assert str(build_queue_reason([line])) == "waiting: 2 GiB wanted, 1 GiB free; volumes hold it"

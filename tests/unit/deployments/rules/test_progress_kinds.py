@@ -1,19 +1,13 @@
 import pytest
 
-from deployments.rules.progress import (
-    ProgressKind,
-    build_blocked_progress,
-    build_image_progress,
-    resolve_progress_kind,
-)
+from deployments.rules.progress import ProgressKind, parse_progress_kind
 
 
-@pytest.mark.parametrize("progress", [build_image_progress("line 3"), build_blocked_progress("no route")])
-def test_text_tells_the_kind_only_if_none_is_stored(progress):
-    assert resolve_progress_kind(None, progress.text) is progress.kind
-    assert resolve_progress_kind("working", progress.text) is ProgressKind.WORKING
-    assert resolve_progress_kind(progress.kind.value, "other words") is progress.kind
+@pytest.mark.parametrize("kind", ProgressKind)
+def test_stored_kind_is_read_back(kind):
+    assert parse_progress_kind(kind.value) is kind
 
 
-def test_kind_of_a_later_release_counts_as_ordinary_work():
-    assert resolve_progress_kind("later", "waits: for something") is ProgressKind.WORKING
+@pytest.mark.parametrize("kind", [None, "of a later release"])
+def test_missing_or_unknown_kind_counts_as_ordinary_work(kind):
+    assert parse_progress_kind(kind) is ProgressKind.WORKING

@@ -13,8 +13,8 @@ from typing import IO, Any
 
 import pytest
 
-from capabilities.rules.legacy_text import KILLED_PROCESS_SUFFIX, describe_retained_path
 from deployments.access.logs.text import build_broken_notice
+from deployments.spec.formats.results import AttemptResults, Omission
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.run.watch import RunWatcher
 from dmsweb.client.files.results import ResultsDownloader
@@ -152,7 +152,7 @@ def test_closed_terminal_detaches_unless_a_timeout_has_to_be_enforced(
 
 def test_run_prints_its_startup_progress_even_without_a_terminal(site: ScriptedSite, start: Start) -> None:
     progress = "waits: cannot fetch its files: gaming-pc cannot reach laptop"
-    site.instances[0].update(status="pending", progress=progress)
+    site.instances[0].update(status="pending", progress=progress, progress_kind="blocked")
     assert read_line(start(*RUN).stderr) == f"main {progress}"
 
 
@@ -208,16 +208,6 @@ def test_wait_ends_at_its_timeout_and_stops_nothing(
         ({"outcome": "stopped"}, 125, "was stopped before it finished"),
         ({"outcome": "failed", "reason": "disk_limit"}, 125, "hint: give it more disk"),
         (
-            {
-                "outcome": "failed",
-                "reason": "exit_code",
-                "exit_code": 1,
-                "detail": f"exit code 1{KILLED_PROCESS_SUFFIX}",
-            },
-            1,
-            "for memory",
-        ),
-        (
             {"outcome": "failed", "reason": "exit_code", "exit_code": 1, "detail": "x", "had_oom_kill": True},
             1,
             "continue with more memory",
@@ -239,8 +229,8 @@ def test_rm_deletes_a_run_only_after_its_output_and_results_were_fetched(
 ) -> None:
     if loss == "output":
         site.logs[1].append(build_broken_notice("the engine is away"))
-    left_out = [describe_retained_path("/work/out")] if loss == "results" else []
-    site.events.append({"data": {"places": ["/work/out"], "left_out": left_out}})
+    omissions = (Omission.for_retained_path("/work/out"),) if loss == "results" else ()
+    site.events.append({"data": AttemptResults(places=("/work/out",), omissions=omissions).document()})
     site.end()
     session = Session(home=Home(tmp_path), url=link.url, token="token", json=True)
     watcher = RunWatcher(session, JOB_ID, None, results=ResultsDownloader(session, []))

@@ -127,7 +127,11 @@ def test_result_file_is_renamed_as_mapped_and_missing_results_are_reported(
 def test_wait_distinguishes_lost_results_from_results_never_written(
     said: str, whole: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    event = {"allocation_id": "x.job", "data": {"places": ["/a; reboot"], "left_out": [said]}}
+    facts = {"kind": "absent" if whole else "lost", "path": ""}
+    event = {
+        "allocation_id": "x.job",
+        "data": {"places": ["/a; reboot"], "left_out": [said], "omissions": [facts]},
+    }
     session: Any = SimpleNamespace(output=Output(), pages=lambda *_, **params: [event])
     assert print_result_hints(session, {"id": "0123abcd", "status": "Completed"}) is whole
     assert f"cp '0123abcd/job:/a; reboot' .\nresults of job: {said}\n" in capfd.readouterr().err

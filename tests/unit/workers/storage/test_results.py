@@ -172,16 +172,10 @@ def test_omission_with_unusable_facts_counts_as_a_loss(facts: object) -> None:
     assert AttemptResults.parse({"left_out": ["it is gone"], "omissions": facts}).losses == ["it is gone"]
 
 
-def test_results_of_release_0_5_have_retained_paths_by_their_sentences() -> None:
-    left = AttemptResults.parse({"left_out": ["cp can still fetch all of /out from where it ran"]})
-    assert left.retained_paths == ["/out"]
-
-
-def test_copy_of_results_of_release_0_5_reports_only_missing_files_below_its_folder() -> None:
+def test_copy_of_results_reports_only_missing_files_below_its_folder() -> None:
     said = "1 file of /work/out is missing: the disk of the machine is full"
-    left = AttemptResults.parse(
-        {"places": ["/work/out", "/work/logs", ""], "left_out": [said, "there is no /work/none"]}
-    )
+    omissions = (Omission(said, path="/work/out"), Omission("there is no /work/none", OmissionKind.ABSENT))
+    left = AttemptResults(1, ("/work/out", "/work/logs", ""), omissions)
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
     assert left.list_losses_below("/work/logs") == []
 

@@ -8,7 +8,6 @@ import signal
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from capabilities.rules.legacy_text import KILLED_PROCESS_SUFFIX
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import HEALTHCHECK, LABEL, NOTES, Cause, Execution, ExecutionState
 from workers.executors.docker.rules.documents import AnyContainer, Container, ListedContainer
@@ -158,7 +157,7 @@ def classify_exit(code: int, *, oom: bool, error: str, memory_bytes: int) -> tup
     if 128 < code < 128 + signal.NSIG:
         detail += f" ({_signal_name(code - 128)})"
     if oom:
-        detail += KILLED_PROCESS_SUFFIX
+        detail += "; one of its processes was killed for memory before"
     return Cause.EXIT_CODE, detail
 
 

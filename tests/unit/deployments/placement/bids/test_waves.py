@@ -15,7 +15,6 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.rules.legacy_text import BID_LATE
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules import sampling
 from deployments.placement.bids.rules.request import RequestedEnsemble
@@ -32,7 +31,7 @@ from tests.support.deployments.factories import parse_or_refuse
 from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
 from workers.remote import bids
-from workers.remote.bids import collect_remote_bids
+from workers.remote.bids import BID_LATE, collect_remote_bids
 
 pytestmark = pytest.mark.slow
 
@@ -291,8 +290,3 @@ def test_site_is_late_by_its_flag_and_not_by_its_reason(request_row: BidRequest)
     rounds.record_unanswered_site(request_row, "did:refusing", BID_LATE)
     request_row.refresh_from_db()
     assert rounds.list_late_sites(request_row) == ["did:slow"]
-
-
-def test_round_of_release_0_5_has_late_sites_by_their_reasons() -> None:
-    reasons = {"did:slow": "it has not answered in time: no route", "did:refusing": "it does not lend"}
-    assert rounds.list_late_sites(BidRequest(unanswered=reasons, late_sites=None)) == ["did:slow"]
