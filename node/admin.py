@@ -115,7 +115,7 @@ class KeyValueLinesField(LineListField):
 
 
 class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
-    """The fields that the owner sets. `allowances` lists those for everybody, in the form of release 0.1."""
+    """The fields that the owner sets. `allowances` lists those for everybody."""
 
     location = KeyValueLinesField("Write continent, country and city each on a line, as in country: Germany.")
     allowances = LineListField(

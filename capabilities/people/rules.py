@@ -131,7 +131,6 @@ _MACHINE = (
     "/dms/storage/status",
     *_CONTRACTS,
 )
-# Programs compare the titles with those that earlier releases wrote, so a title never changes.
 BUILT_IN_ROLES: dict[str, BuiltInRole] = {
     VIEWER: BuiltInRole(
         "Looks at the machines and at what her teams run; changes nothing.",

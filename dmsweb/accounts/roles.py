@@ -22,7 +22,6 @@ from capabilities.people.models import Role, RoleHolding
 from capabilities.people.rules import (
     ADMIN,
     BUILT_IN_ROLES,
-    DEPLOYER,
     PERSONAL_CAPABILITIES,
     RoleLapse,
     check_capability_paths,
@@ -287,32 +286,12 @@ def _renew_holder_tokens(role: Role) -> int:
 def reconcile_roles() -> int:
     """Bring roles and their holders up to this release; return how many accounts got another token.
 
-    Built-in roles get the paths of this release, and accounts that are older than roles get one. Tokens that do not
-    match their role, or whose lifetime is more than half over, are replaced. Disabled accounts lose the rights that
-    earlier releases left them. Calling this again changes nothing.
+    Built-in roles get the paths of this release. Tokens that do not match their role, or whose lifetime is more than
+    half over, are replaced. Disabled accounts lose the rights that releases before 0.5 left them; no migration can do
+    that, because the node signs the revocations. Calling this again changes nothing.
     """
-    for user in User.objects.select_related("identity").filter(
-        identity__holding=None, identity__isnull=False
-    ):
-        _assign_legacy_role(user)
     for user in User.objects.select_related("identity").filter(is_active=False, identity__isnull=False):
         with transaction.atomic():
             if User.objects.select_for_update().filter(pk=user.pk, is_active=False).exists():
                 suspend_role(user.identity)
     return sum(_renew_holder_tokens(role) for role in list_roles())
-
-
-def _assign_legacy_role(user: User) -> None:
-    identity = user.identity
-    if user.is_superuser:
-        RoleHolding.objects.get_or_create(identity=identity, defaults={"role": get_role(ADMIN)})
-        return
-    valid = Token.objects.filter(
-        owner=identity, action="delegate", context="", revoked_at=None, expires_at__gt=timezone.now()
-    )
-    # Tokens that earlier releases gave to accounts include /public. Others were granted by hand and stay as they are.
-    token = next((row for row in valid.order_by("pk") if "/public" in row.capabilities), None)
-    if token is not None:
-        RoleHolding.objects.get_or_create(
-            identity=identity, defaults={"role": get_role(DEPLOYER), "token": token}
-        )

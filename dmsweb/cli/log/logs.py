@@ -100,7 +100,7 @@ def logs(
         if not follow_logs(printer, key, names, allocation_names, query):
             session.exit(EXIT_FAILED)
     elif (len(rows) == 1 and len(names) < 2) or (rows and words and not names and not follow):
-        # Programs of earlier releases read the logs of a named deployment under a heading each.
+        # Scripts read the logs of a named deployment under a heading each.
         instance = f"~{quote(marked[0].partition('~')[2], safe='')}" if marked else ""
         params = query | ({"follow": "1"} if follow else {})
         for row in rows:

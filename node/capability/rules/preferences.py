@@ -476,7 +476,6 @@ def _judge_nothing(_: Any, __: WorkRequestFacts) -> Iterable[Reason]:
     return ()
 
 
-# Release 0.1 gives these sentences as data, and programs compare them.
 register(Policy("executors", "executors that may be used", _read_executors, _judge_executors))
 register(Policy("owner_share", "the most one owner may hold, in percent", _read_percent, _judge_percent))
 register(Policy("min_price", "the lowest price for an hour", _read_price, _judge_price))

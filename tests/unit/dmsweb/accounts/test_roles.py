@@ -166,9 +166,10 @@ def test_changing_a_role_changes_what_its_holders_may_do(people):
 
 def test_existing_accounts_receive_new_role_capabilities_once(people):
     bob = people.identity("bob")
-    RoleHolding.objects.filter(identity=bob).delete()
+    RoleHolding.objects.filter(identity=bob).update(token=None)
     Token.objects.filter(owner=bob).delete()
     grant_capabilities(get_site_identity(), bob.did, OLD, LIFETIME)
+    RoleHolding.objects.filter(identity=bob).update(token=Token.objects.get(owner=bob))
     grant_capabilities(get_site_identity(), bob.did, ["/dms/node/logger"], LIFETIME)
     assert may(people, "bob", "/dms/token/list") == [False]
     assert reconcile_roles() == 1
