@@ -113,7 +113,7 @@ class LogSender:
         while True:
             with self._condition:
                 config = self._config
-                pause_s = config.interval_s
+                pause_s: float = config.interval_s
                 if failures:
                     pause_s = compute_backoff_s(failures - 1, 1.0, NUMBERS.logger_backoff_max_s)
                 # New settings end the wait, and with it the pause that the old target caused.

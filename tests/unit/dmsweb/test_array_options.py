@@ -18,7 +18,7 @@ from dmsweb.cli.main import run
         ("--array 1 --detach --into x", "excludes --into"),
         ("--array 1 --tty", "excludes --service and --tty"),
         ("--array-file absent", "No such file"),
-        ("--array-file latin", "line 2 is not UTF-8"),
+        ("--array-file latin", "line 2: byte 0xe4 is not UTF-8"),
         ("--array-file long", "more than 512 KiB"),
         ("--array-file empty", "no line with text"),
     ],
