@@ -128,7 +128,7 @@ def test_behaviors_reveal_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
         for kind in ("allocated", "free", "onboarded"):
             assert sleeper not in as_bob.post(f"/dms/node/resources/{kind}", json={}).text
     assert bob.json("get", "deployments")["total"] == 0
-    for words in (("show", sleeper), ("logs", sleeper), ("shutdown", sleeper)):
+    for words in (("show", sleeper), ("logs", sleeper), ("stop", sleeper)):
         done = bob.site.cli(*words, *bob.where, check=False)
         assert done.returncode == 1
         assert "secret" not in done.stdout
