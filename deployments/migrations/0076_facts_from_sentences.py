@@ -44,7 +44,7 @@ def fill_late_sites(apps: Any, schema_editor: Any) -> None:
 
 
 def complete_failed_check(check: dict[str, str]) -> dict[str, str]:
-    facts = {}
+    facts: dict[str, str] = {}
     prefix, _, advice = check.get("hint", "").partition(": ")
     if prefix in OVERSIZE_SCOPES:
         facts |= {"oversize": OVERSIZE_SCOPES[prefix], "oversize_advice": advice}
