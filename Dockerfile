@@ -1,18 +1,21 @@
 # The image of deploy/compose.yaml; docs/operating/install.md is its manual.
-# BASE is a Debian with Python 3.11 to 3.13, its module venv and its headers.
+# BASE is a Debian with Python 3.11 to 3.13 and its module venv; for libp2p also its headers.
 ARG BASE=python:3.11-slim-bookworm
 
-# The locked packages. One package of the libp2p network is compiled.
+# The locked packages. LIBP2P=on adds those of the libp2p network, one of which is compiled.
 FROM ${BASE} AS packages
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PATH=/opt/dmsweb/bin:$PATH
-RUN apt-get update \
- && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev \
- && python3 -m venv /opt/dmsweb
+RUN python3 -m venv /opt/dmsweb
 WORKDIR /source
 COPY requirements.txt ./
+RUN pip install --require-hashes --no-deps -r requirements.txt
 COPY requirements/p2p.txt requirements/
-RUN pip install --require-hashes --no-deps -r requirements.txt \
- && pip install --require-hashes --no-deps -r requirements/p2p.txt
+ARG LIBP2P=off
+RUN if [ "$LIBP2P" = on ]; then \
+        apt-get update \
+     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev \
+     && pip install --require-hashes --no-deps -r requirements/p2p.txt; \
+    fi
 
 # The product with its collected static files, apart from the packages: a change of the code repeats only this.
 FROM packages AS product

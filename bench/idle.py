@@ -6,7 +6,7 @@ another site of its release. `DMS_BENCH_WATCH_S` sets for how long, and `DMS_BEN
 
 Memory is the PSS of all processes of one site, while the other is down. A site with a running service is not at rest,
 because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
-work, Celery's event loop and, in a pool, libp2p.
+work, and Celery's event loop.
 
     ratio to release 0.5   alone                  pooled
     processor time         1.02                   1.01
@@ -65,7 +65,7 @@ def run() -> list[Result]:
 
 
 def enable_libp2p(released: BenchSite) -> None:
-    """Let a release know that our packages include libp2p, so that both pools run a network worker."""
+    """Let a release know that our packages include libp2p, which it starts in a pool by default."""
     stamp = ".venv/.dms-requirements-p2p"
     if released.code and (ROOT / stamp).exists():
         (released.code / stamp).parent.mkdir(exist_ok=True)

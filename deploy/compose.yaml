@@ -48,6 +48,7 @@ services:
       context: ..
       args:
         BASE: ${BASE_IMAGE:-python:3.11-slim-bookworm}
+        LIBP2P: ${DMS_P2P:-off}
     command: python manage.py migrate --noinput
     depends_on:
       postgres: {condition: service_healthy}

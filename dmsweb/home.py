@@ -104,14 +104,14 @@ class Home:
         return folder / name
 
     @property
-    def network_on_demand_file(self) -> Path:
+    def p2p_on_demand_file(self) -> Path:
         """The file that says that the libp2p host starts on demand."""
-        return self.path("run", "network.later")
+        return self.path("run", "libp2p.later")
 
     @property
-    def network_needed_file(self) -> Path:
-        """The file that demands the libp2p host of a site that was alone until now."""
-        return self.path("run", "network.needed")
+    def p2p_needed_file(self) -> Path:
+        """The file that says that a setting or another site needs the libp2p host."""
+        return self.path("run", "libp2p.needed")
 
     @property
     def absent_until_file(self) -> Path:

@@ -10,14 +10,10 @@ class NodeConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Register the node's behaviors, and what happens after a revocation and with the first known site."""
-        from django.db.models.signals import post_save
-
+        """Register the node's behaviors, and what happens after a revocation."""
         from capabilities.rules.statements import register_statements
         from capabilities.token.revocations import add_revocation_listener
         from node.actors.registry import load_behaviors
-        from node.models import Peer
-        from node.peers.services.host import request_p2p_host
         from node.peers.services.outgoing import enqueue_revocations
         from node.peers.services.revocations import schedule_revocation_gossip
 
@@ -25,6 +21,3 @@ class NodeConfig(AppConfig):
         load_behaviors("node")
         add_revocation_listener(enqueue_revocations)
         add_revocation_listener(schedule_revocation_gossip)
-        post_save.connect(
-            request_p2p_host, sender=Peer, dispatch_uid="the first known site needs a libp2p host"
-        )

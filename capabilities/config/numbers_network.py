@@ -54,7 +54,7 @@ class NetworkNumbers:
 
     # The libp2p network, with the original's limits for connections and streams.
     p2p_port: int = 9000
-    p2p_start_s: float = 20.0  # for the network worker, when somebody connects to the first other site
+    p2p_start_s: float = 20.0  # for the network worker, when a message is the first to need libp2p
     p2p_dial_timeout_s: float = 5.0
     p2p_redial_s: float = 1.0  # between two checks for peers to dial
     p2p_redial_backoff_s: float = 1.0

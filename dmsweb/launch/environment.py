@@ -57,12 +57,16 @@ def get_generated_files_root(checkout: Path) -> Path:
     return Home.from_environment().root
 
 
+def has_requirements(folder: Path, checkout: Path, lock: str) -> bool:
+    """Say whether the environment is up to date with one lock file."""
+    return _is_up_to_date(folder, _get_stamp_path(folder, lock), _compute_stamp(checkout, checkout / lock))
+
+
 def ensure_requirements(folder: Path, checkout: Path, lock: str) -> bool:
     """Bring the environment up to date with one lock file; return False if it already was."""
-    requirements = checkout / lock
-    stamp = folder / f".dms-{lock.removesuffix('.txt').replace('/', '-')}"
-    if _is_up_to_date(folder, stamp, _compute_stamp(checkout, requirements)):
+    if has_requirements(folder, checkout, lock):
         return False
+    requirements, stamp = checkout / lock, _get_stamp_path(folder, lock)
     try:
         folder.mkdir(parents=True, exist_ok=True)
         with hold_install_lock(folder, print_setup_progress):
@@ -101,6 +105,10 @@ def make_die_with_parent_hook() -> Callable[[], None] | None:
 
     parent = os.getpid()
     return lambda: die_with_parent(parent)
+
+
+def _get_stamp_path(folder: Path, lock: str) -> Path:
+    return folder / f".dms-{lock.removesuffix('.txt').replace('/', '-')}"
 
 
 def _compute_stamp(checkout: Path, requirements: Path) -> str:

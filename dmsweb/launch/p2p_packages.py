@@ -1,4 +1,4 @@
-"""The packages of the libp2p network, which are optional because one of them must be compiled.
+"""The packages of the libp2p network, which are installed only on demand because one of them must be compiled.
 
 Standard library only. No attempt is made while the Python is too new, or a compiler or a header is missing. If an
 attempt fails, it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
@@ -9,21 +9,26 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import subprocess
 import sys
 import sysconfig
 import time
+from importlib import invalidate_caches
 from importlib.util import find_spec
 from pathlib import Path
 
-from capabilities.rules.product import INSTALLED
+from capabilities.rules.product import INSTALLED, ROOT
+from dmsweb.home import Home
 from dmsweb.launch.environment import (
     SetupError,
     ensure_requirements,
-    get_generated_files_root,
+    get_venv_folder,
     get_venv_python_version,
+    has_requirements,
+    make_die_with_parent_hook,
     print_setup_progress,
 )
-from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT, is_p2p_enabled
+from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
@@ -39,7 +44,7 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
     reason is printed in one line.
     """
     lock = checkout / LOCK
-    if not is_p2p_enabled() or not lock.exists():
+    if not lock.exists():
         return ""
     failed, obstacle = get_failure_path(folder), _find_obstacle(folder)
     attempt = f"{hashlib.sha256(lock.read_bytes()).hexdigest()} {obstacle}"
@@ -60,6 +65,36 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
     if not quiet:
         print_setup_progress(f"no libp2p, so {WITHOUT_LIBP2P_TEXT}: {summary}")
     return reason
+
+
+class BackgroundInstaller:
+    """Installs the packages for a running site, in a process of its own and at most once."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def poll(self) -> str:
+        """Begin the installation if it is due. Return why the packages cannot be used yet, or an empty text."""
+        reason = describe_why_missing(ROOT)
+        if reason and self._process is None and is_managed_environment():
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", __name__],
+                preexec_fn=make_die_with_parent_hook(),  # noqa: PLW1509 - the supervisor has one thread
+            )
+        if self._process is not None and self._process.poll() is None:
+            return "its packages are being installed"
+        return reason
+
+
+def install_if_managed() -> None:
+    """Install the packages into this process's environment, if `./dms` maintains it."""
+    if is_managed_environment():
+        ensure_installed(Path(sys.prefix), ROOT)
+
+
+def is_managed_environment() -> bool:
+    """Say whether this process runs in the environment that `./dms` maintains. Any other is the user's."""
+    return not INSTALLED and Path(sys.prefix) == get_venv_folder(ROOT)
 
 
 def _find_obstacle(folder: Path) -> str:
@@ -83,22 +118,25 @@ def describe_how_to_install(folder: Path = Path(sys.prefix)) -> str:
     """Return how the network's packages can be installed into the environment `folder`."""
     if get_venv_python_version(folder) > NEWEST_PYTHON:
         return f"to get libp2p, create {folder} anew with Python 3.11 to 3.13"
-    return (
-        "install the package with its extra p2p: in a checkout, pipx install --force '.[p2p]'"
-        if INSTALLED
-        else HINT
-    )
+    if os.environ.get("DMS_IN_CONTAINER"):
+        return "set DMS_P2P=on in deploy/.env, and build the image again"
+    if Home.from_environment().is_service_home:
+        return "in a checkout, run sudo DMS_P2P=on ./dms site upgrade"
+    if INSTALLED:
+        return "install the package with its extra p2p: in a checkout, pipx install --force '.[p2p]'"
+    return HINT
 
 
 def describe_why_missing(checkout: Path) -> str:
     """Return why the environment lacks the network's packages, or an empty text if it has them."""
-    if INSTALLED:
+    if not is_managed_environment():
+        invalidate_caches()  # they may have been installed since this process began
         return "" if find_spec("libp2p") else "its packages are not installed"
-    for folder in (get_generated_files_root(checkout) / ".venv", get_generated_files_root(checkout) / "venv"):
-        if reason := _read(get_failure_path(folder)).partition("\n\n")[2].strip():
-            return f"its packages cannot be installed: {reason.splitlines()[-1].strip()[:300]}"
-        if (folder / ".dms-requirements-p2p").exists():
-            return ""
+    folder = get_venv_folder(checkout)
+    if has_requirements(folder, checkout, LOCK):
+        return ""
+    if reason := _read(get_failure_path(folder)).partition("\n\n")[2].strip():
+        return f"its packages cannot be installed: {reason.splitlines()[-1].strip()[:300]}"
     return "its packages are not installed"
 
 
@@ -140,3 +178,7 @@ def _write(path: Path, text: str) -> None:
         path.write_text(text)
     except OSError:
         return
+
+
+if __name__ == "__main__":
+    install_if_managed()

@@ -30,7 +30,7 @@ class PreparationResult(TypedDict):
     node_id: str
     admin_password: str | None
     # Only a site has them.
-    knows_sites: NotRequired[bool]
+    has_libp2p_only_peer: NotRequired[bool]
     uses_sqlite: NotRequired[bool]
     # Only a worker node has them.
     name: NotRequired[str]

@@ -76,7 +76,7 @@ def _prepare(progress: Callable[[str], None]) -> PreparationResult:
     from capabilities.key import custody
     from dmsweb.setup import hosts
     from dmsweb.setup.prepare import prepare
-    from node.models import Peer
+    from node.peers.services.network import has_libp2p_only_peer
 
     prepared = prepare(progress)
     node = hosts.start_leading()
@@ -86,7 +86,7 @@ def _prepare(progress: Callable[[str], None]) -> PreparationResult:
         did=node.identity.did,
         peer_id=node.peer_id,
         node_id=str(node.pk),
-        knows_sites=Peer.objects.exists(),
+        has_libp2p_only_peer=has_libp2p_only_peer(),
         uses_sqlite=connection.vendor == "sqlite",
     )
 

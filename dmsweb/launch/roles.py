@@ -5,12 +5,12 @@ from __future__ import annotations
 import functools
 import socket
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.product import DMS, ROOT
+from capabilities.rules.product import DMS
 from dmsweb.env import env_text, is_tls_self_signed
 from dmsweb.home import Home
 from dmsweb.launch import p2p_packages, site_addresses
@@ -39,7 +39,7 @@ class SupervisorRole(ABC):
     bind: str
     port: int
     standing: LeaderStatus | FollowerStatus | None = None
-    # The reason why there is no libp2p network; empty if there is one.
+    # The reason why the site lacks a libp2p host that it needs; otherwise empty.
     network_words: str = ""
 
     def build_environment(self) -> dict[str, str]:
@@ -69,11 +69,12 @@ class SupervisorRole(ABC):
 
 @dataclass
 class SiteRole(SupervisorRole):
-    """Redis, the web processes, the workers with beat, and the network worker."""
+    """Redis, the web processes, the workers with beat, and a network worker if the site needs libp2p."""
 
     listens = True
-    # The network worker of a site that knows no other one yet, or lacks the packages.
+    # The worker that hosts libp2p, until the site needs it and has its packages.
     _network_later: ProcessRecipe | None = None
+    _p2p_installer: p2p_packages.BackgroundInstaller = field(default_factory=p2p_packages.BackgroundInstaller)
 
     def build_environment(self) -> dict[str, str]:
         term = {TERM_VARIABLE: str(self.standing.term)} if isinstance(self.standing, LeaderStatus) else {}
@@ -92,13 +93,11 @@ class SiteRole(SupervisorRole):
             for name in recipes.list_process_names("web", NUMBERS.web_processes)
         ]
         worker = functools.partial(recipes.build_worker_recipe, self.home, environment, node_id)
-        if hosting.is_p2p_enabled():
+        if hosting.is_p2p_allowed():
             self._network_later = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
-            if prepared["knows_sites"] or hosting.needs_p2p_host_at_start(self.bind):
-                self.home.network_needed_file.touch()
-            self._check_network_packages()
-        else:
-            self.network_words = f"off (DMS_P2P): {hosting.WITHOUT_LIBP2P_TEXT}"
+            self.home.p2p_on_demand_file.touch()
+            if hosting.is_p2p_configured() or prepared["has_libp2p_only_peer"]:
+                self.home.p2p_needed_file.touch()
         network = self.take_deferred_recipe()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         # A thread saves the memory of a process. But beside busy threads it could not serve many machines in time.
@@ -109,20 +108,13 @@ class SiteRole(SupervisorRole):
         ]
         return [*webs, *workers, *([network] if network else [])]
 
-    def _check_network_packages(self) -> None:
-        """Note why libp2p is missing, or else tell the site's processes that they can ask for the network worker."""
-        reason = p2p_packages.describe_why_missing(ROOT)
-        self.network_words = f"{reason}: {hosting.WITHOUT_LIBP2P_TEXT}" if reason else ""
-        if not reason and not self.home.network_needed_file.exists():
-            self.home.network_on_demand_file.touch()
-
     def take_deferred_recipe(self) -> ProcessRecipe | None:
-        if self._network_later is None:
+        if self._network_later is None or not self.home.p2p_needed_file.exists():
             return None
-        if self.network_words:
-            self._check_network_packages()  # they may be installed while the site runs, as after the demo
-        if self.network_words or not self.home.network_needed_file.exists():
+        if reason := self._p2p_installer.poll():
+            self.network_words = f"{reason}: {hosting.WITHOUT_LIBP2P_TEXT}"
             return None
+        self.network_words = ""
         network, self._network_later = self._network_later, None
         return network
 

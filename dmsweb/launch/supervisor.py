@@ -256,8 +256,8 @@ class Supervisor:
     def _start(self, role: SupervisorRole) -> None:
         for file in (
             *self.home.path("run").glob("*.alive"),
-            self.home.network_on_demand_file,
-            self.home.network_needed_file,
+            self.home.p2p_on_demand_file,
+            self.home.p2p_needed_file,
         ):
             file.unlink(missing_ok=True)
         # Metrics start at zero with each start. The folder must exist before the first process writes to it.
@@ -465,7 +465,7 @@ class Supervisor:
         self._close_listener()
         self._terminate(self._list_helpers(), DRAIN_S)
         self.home.path("run", "site.json").unlink(missing_ok=True)
-        self.home.network_on_demand_file.unlink(missing_ok=True)
+        self.home.p2p_on_demand_file.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
             table.write_json(
                 self.home.path("run", "processes.json"),

@@ -23,6 +23,7 @@ from dmsweb.launch.doctor import containers, host
 from dmsweb.launch.doctor.check import run_checks
 from dmsweb.setup.completeness import find_static_files_problem, find_transient_setup_problem
 from node.peers.rules import hosting
+from node.peers.services.host import is_p2p_host_wanted
 from node.periodic.lease import read_beat_lease_holder
 from node.selectors import host_node
 from node.workers.delay import is_worker_running
@@ -69,7 +70,7 @@ def check_machine(**_: Any) -> list[CheckMessage]:
         if not check.ok:
             text = f"{check.name}: {check.detail}; {check.cost}"
             messages.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
-    if hosting.is_p2p_enabled() and find_spec("libp2p") is None:
+    if is_p2p_host_wanted() and find_spec("libp2p") is None:
         install = f"run pip install -r {p2p_packages.LOCK}, which needs gcc, libgmp-dev and python3-dev"
         if INSTALLED or sys.version_info[:2] > p2p_packages.NEWEST_PYTHON:
             install = p2p_packages.describe_how_to_install()

@@ -18,6 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from dmsweb.home import Home
+from dmsweb.launch import p2p_packages
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.launch.environment import SetupError
 from dmsweb.testbed import cleanup, cluster, engine, network, peers, relay, release, requirements, site
@@ -88,6 +89,8 @@ def create_testbed(
     state = BedState(plan, engines, transport=transport, older=older)
     state.save()
     try:
+        if transport != "https":
+            p2p_packages.install_if_managed()
         if older:
             report(f"unpacking {revision}")
             release.unpack(revision, state.release)

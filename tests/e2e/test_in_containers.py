@@ -164,8 +164,8 @@ def test_the_superuser_logs_in_to_styled_pages(stack: Stack) -> None:
 
 def test_the_image_has_the_locked_packages_and_no_compiler(stack: Stack) -> None:
     versions = parse_pip_list(stack.web("pip", "list", "--format", "json"))
-    assert read_locked_versions("requirements.txt", "requirements/p2p.txt").items() <= versions.items()
-    stack.web("python", "-c", "import libp2p")
+    assert read_locked_versions("requirements.txt").items() <= versions.items()
+    assert "libp2p" not in versions
     assert stack.web("sh", "-c", "command -v gcc cc node; git --version").startswith("git version")
 
 

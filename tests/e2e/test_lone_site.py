@@ -1,4 +1,4 @@
-"""A site that knows no other one, and has therefore not started its libp2p host."""
+"""A site that knows no other one, and has no libp2p host."""
 
 from __future__ import annotations
 

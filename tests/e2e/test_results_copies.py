@@ -52,7 +52,8 @@ def test_copy_serves_downloads_while_the_lender_is_off(sites, tmp_path):
             wait_for_copies(site, 3)
             wait_for(lambda: len(list_copies(site)) == 2, what="the deletion of the older copies")
             assert [len(list(folder.glob("bundles/*"))) <= 2 for folder in list_snapshots(lender)] == [True]
-            assert "WebSocket /ws/site/download/" in lender.log("web")
+            has_streams = site.environment["DMS_P2P"] == "off"
+            assert ("WebSocket /ws/site/download/" in lender.log("web")) is has_streams
             lender.cli("down")
 
             with pytest.warns(UserWarning, match="lender is unreachable, so this is the site's copy"):

@@ -43,16 +43,18 @@ def read_logs(site) -> str:
     return "".join(log.read_text(errors="replace") for log in (site.home / "log").glob("*.log"))
 
 
-def count_streams(sites) -> list[int]:
+def count_downloads(sites) -> list[int]:
+    """Count the downloads at each site. They are streams, except over libp2p, which has only signed messages."""
+    used, unused = "WebSocket /ws/site/download/", "travel in messages"
+    if sites[0].environment["DMS_P2P"] == "on":
+        used, unused = unused, used
     logs = [read_logs(site) for site in sites]
     for log in logs:
-        assert not (problem := re.search(r"(.*\n)?.*(travel in messages|Traceback)(.*\n){0,60}", log)), (
-            problem[0]
-        )
-    return [log.count("WebSocket /ws/site/download/") for log in logs]
+        assert not (problem := re.search(rf"(.*\n)?.*({unused}|Traceback)(.*\n){{0,60}}", log)), problem[0]
+    return [log.count(used) for log in logs]
 
 
-def test_files_travel_as_streams_and_a_published_volume_does_not_travel_back(sites, tmp_path):
+def test_files_travel_and_a_published_volume_does_not_travel_back(sites, tmp_path):
     site, _ = sites
     (project := tmp_path / "project").mkdir()
     (project / "input").write_bytes(CONTENT)
@@ -63,8 +65,8 @@ def test_files_travel_as_streams_and_a_published_volume_does_not_travel_back(sit
     files = ("--upload", str(project), "--results", f"out:{tmp_path / 'out'}", "-v", "made:/made")
     run("tail -c +2 input | tee out >/made/model", *files)
     assert (tmp_path / "out").read_bytes() == CONTENT[1:]
-    assert count_streams(sites) == [1, 1]
+    assert count_downloads(sites) == [1, 1]
 
     site.cli("volumes", "publish", "made", "--lent-machines", "--wait")
     assert hashlib.md5(CONTENT[1:]).hexdigest() in run("md5sum /data/model", "--dataset", "made:/data")
-    assert count_streams(sites) == [1, 1]
+    assert count_downloads(sites) == [1, 1]

@@ -81,31 +81,24 @@ def test_connect_takes_addresses_of_both_kinds_and_dids_and_says_which_step_fail
         assert (done.returncode, json.loads(done.stdout)["Step"]) == (1, step), (place, done.stdout)
 
 
-def test_site_without_the_libp2p_host_uses_https_and_reports_it():
-    with running_site() as site:
-        said = site.json("peers", "self")
-        assert said["Network"]["state"] == "off"
-        assert "only HTTPS" in said["Network"]["detail"]
-        assert said["listen_addr"].startswith("http://")
-        assert "/ip4/" not in said["listen_addr"]
-        assert "only HTTPS" in site.json("status")["network"]
-        assert "network" not in {one["name"] for one in site.json("status")["processes"]}
-        assert site.cli("peers", "dht").stdout == "(none)\n"
+def has_network_worker(site: Site) -> bool:
+    return "network" in {process["name"] for process in site.json("status")["processes"]}
 
 
-def test_libp2p_host_starts_when_the_first_other_site_is_added():
-    alone = {"DMS_P2P": "", "DMS_P2P_MDNS": "off"}
-    with running_site(P2P) as a, running_site(alone) as b, running_site(alone) as c:
-        wait_for(lambda: up(a), timeout_s=PATIENCE_S, what="the libp2p host")
-        for site in (b, c):
-            assert "network" not in {one["name"] for one in site.json("status")["processes"]}
-            assert "another one" in site.json("peers", "self")["Network"]["detail"]
-        address = a.json("peers", "self")["listen_addr"].split(",")[1]
-        # A site without an invitation is refused, but only by a host that was reached.
-        assert b.json("peers", "connect", address, check=False)["Step"] == "refused"
-        c.json("join", a.json("invite")["Link"], "--yes")
-        for site in (b, c):
-            wait_for(lambda site=site: up(site), timeout_s=PATIENCE_S, what="the host that started later")
-        c.cli("down")
-        c.up()
-        assert "network" in {one["name"] for one in c.json("status")["processes"]}
+def test_libp2p_host_starts_only_for_a_site_without_another_route():
+    with running_site(P2P) as both, running_site({"DMS_P2P": ""}) as site:
+        wait_for(lambda: up(both), timeout_s=PATIENCE_S, what="the libp2p host")
+        site.json("join", both.json("invite")["Link"], "--yes")
+        assert any("/p2p/" in address for address in known(site)["addresses"])
+        assert answers(site, both.document["did"])
+        site.cli("down")
+        site.up()
+        assert not has_network_worker(site)
+        with running_site(P2P | {"DMS_ADVERTISE": "none"}) as only:
+            wait_for(lambda: up(only), timeout_s=PATIENCE_S, what="the libp2p host")
+            site.json("join", only.json("invite")["Link"], "--yes")
+            assert up(site)
+            site.cli("down")
+            site.up()
+            assert has_network_worker(site)
+            wait_for(lambda: answers(site, only.document["did"]), timeout_s=PATIENCE_S, what="an answer")

@@ -180,8 +180,9 @@ def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_pa
         def hosts() -> list[subprocess.Popen[bytes]]:
             return [one for one in workers if "the libp2p host listens" in stock.output(one)]
 
+        wait_for((stock.home / "run" / "libp2p.later").exists, what="the workers to wait for a demand")
         assert not (stock.home / "run" / "libp2p.lock").exists()
-        stock.manage("shell", "-c", "from node.models import Peer; Peer.objects.create(did='did:key:zother')")
+        stock.manage("shell", "-c", "from node.peers.services.host import start_p2p_host; start_p2p_host()")
         (first,) = wait_for(hosts, timeout_s=120, what="a host")
         assert stock.site.holder("libp2p") == first.pid
         first.kill()

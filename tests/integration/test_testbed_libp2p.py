@@ -36,7 +36,6 @@ pytestmark = pytest.mark.xdist_group("testbed-libp2p")
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("DMS_P2P_DIRECT_AGAIN_S", "5")
         # Every site is one too many to be asked directly.
         patch.setenv("DMS_BID_UNICAST_MAX", "0")
         with create_testbed("--nodes", "3", "--no-docker", "--transport", "libp2p") as found:
@@ -48,8 +47,8 @@ def listed(site: BedSite) -> dict[str, dict[str, Any]]:
 
 
 def sees(site: BedSite, others: set[str]) -> bool:
-    """Say whether a site is connected with all of these, by libp2p, holds them to be alive and has heard them."""
-    wanted = ("alive", "libp2p", True)
+    """Say whether a site is connected with all of these, by libp2p, reaches them and has heard them."""
+    wanted = ("reachable", "libp2p", True)
     return others == {
         did
         for did, peer in listed(site).items()
@@ -61,8 +60,13 @@ def in_dht(site: BedSite, others: set[str]) -> bool:
     return {peer["id"] for peer in site.json("peers", "dht")["Peers"]} == others
 
 
-def held(sites: tuple[BedSite, ...], of: BedSite, state: str) -> bool:
-    return all(listed(site)[of.did]["state"] == state for site in sites)
+def wait_for_connections(sites: tuple[BedSite, ...], other: BedSite, *, connected: bool) -> None:
+    wait_for(
+        lambda: all(listed(site)[other.did]["connected"] is connected for site in sites),
+        timeout_s=60,
+        what=f"the connections with {other.name} to {'open' if connected else 'close'}",
+        every_s=0.3,
+    )
 
 
 def test_sites_discover_each_other_from_one_bootstrap_address(bed):
@@ -125,50 +129,23 @@ def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
     shut_down(one, key)
 
 
-def test_killed_site_is_suspected_then_gone_and_rejoins_after_its_start(bed):
+def test_terminal_is_refused_with_the_fix(bed, tmp_path: Path):
+    one, _, three = bed.sites
+    key = deploy(one, write_ensemble(tmp_path, make_ensemble(a={"peer": get_peer_id(three)})))["id"]
+    refused = one.cli("exec", key, "--", "true", check=False)
+    assert refused.returncode != 0
+    assert "only over libp2p" in refused.stderr and "machines connection anywhere" in refused.stderr
+    one.cli("logs", key)
+    shut_down(one, key)
+
+
+def test_sites_outlive_the_bootstrap_site_which_rejoins_after_its_start(bed):
     one, two, three = bed.sites
-    bed.cli("kill", two.name)
-    wait_for(lambda: held((one, three), two, "gone"), timeout_s=60, what="its end", every_s=0.3)
-    # Suspicion is passed through; whoever has ended it says so.
-    assert any("suspected for" in listed(site)[two.did]["evidence"] for site in (one, three))
-    bed.cli("start", two.name)
-    wait_for(lambda: held((one, three), two, "alive"), timeout_s=60, what="its return", every_s=0.3)
-
-
-def test_a_partition_heals(bed):
-    one, two, three = bed.sites
-    bed.cli("partition", "site1|site2,site3")
-    wait_for(lambda: held((two, three), one, "gone"), timeout_s=60, what="the loss of site1", every_s=0.3)
-    bed.cli("heal")
-    wait_for(
-        lambda: (
-            held((two, three), one, "alive") and held((one,), two, "alive") and held((one,), three, "alive")
-        ),
-        timeout_s=60,
-        what="everybody to be back",
-        every_s=0.3,
-    )
-
-
-def relay(site: BedSite, other: BedSite) -> str:
-    return str(listed(site)[other.did]["relay"])
-
-
-def test_two_disconnected_sites_communicate_through_the_third(bed):
-    one, two, three = bed.sites
-    bed.cli("partition", "site2|site3")
-    for here, there in ((two, three), (three, two)):
-        found = functools.partial(relay, here, there)
-        assert wait_for(found, timeout_s=60, what="the way round", every_s=0.3) == one.name
-    wait_for(lambda: two.json("peers", "ping", three.did, check=False).get("RTT"), what="an answer")
-    assert three.json("actor", "cmd", "/public/status", "--dest", two.did)["Status"] == "OK"
-    # Who answers late is suspected for a moment.
-    wait_for(lambda: held((two,), three, "alive") and held((three,), two, "alive"), what="both to be alive")
-    bed.cli("heal")
-    wait_for(
-        lambda: relay(two, three) == relay(three, two) == "", timeout_s=60, what="the straight way again"
-    )
-    wait_for(lambda: two.json("peers", "ping", three.did, check=False).get("RTT"), what="an answer")
+    bed.cli("kill", one.name)
+    wait_for_connections((two, three), one, connected=False)
+    assert two.json("peers", "ping", three.did)["RTT"] > 0
+    bed.cli("start", one.name)
+    wait_for_connections((two, three), one, connected=True)
 
 
 def on_the_topic(site: BedSite) -> dict[str, int]:
@@ -198,7 +175,7 @@ def test_revocation_spreads_by_gossip(bed):
 def test_revocation_during_a_partition_spreads_once_it_heals(bed):
     one, two, three = bed.sites
     bed.cli("partition", "site1|site2,site3")
-    wait_for(lambda: held((two, three), one, "gone"), timeout_s=60, what="the loss of site1", every_s=0.3)
+    wait_for_connections((two, three), one, connected=False)
     key, other = grant_and_revoke(one), grant_and_revoke(three)
     wait_for(
         lambda: other in read_revocations(two), timeout_s=60, what="the news on its own side", every_s=0.3
@@ -224,7 +201,7 @@ def test_restarted_site_learns_missed_revocations_at_its_first_hello(bed):
     began = time.monotonic()
     wait_for(lambda: key in read_revocations(three), timeout_s=60, what="the news", every_s=0.3)
     print(f"learned {time.monotonic() - began:.1f} s after it was ready")
-    wait_for(lambda: held((one,), three, "alive"), timeout_s=60, what="its return", every_s=0.3)
+    wait_for_connections((one,), three, connected=True)
 
 
 def test_no_site_logged_a_traceback(bed):

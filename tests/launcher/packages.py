@@ -14,6 +14,7 @@ from pathlib import Path
 from capabilities.rules.product import ROOT
 from dmsweb.launch.environment import ensure_requirements, print_setup_progress
 from dmsweb.launch.p2p_packages import ensure_installed
+from node.peers.rules.hosting import is_p2p_configured
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,10 +119,12 @@ def install_dev_packages() -> None:
 
 
 def install_python_packages() -> None:
-    """Install all Python packages of the tests into the virtual environment."""
+    """Install the Python packages of the tests; those of libp2p only if a setting asks, or no test may be skipped."""
     install_dev_packages()
-    failure = ensure_installed(Path(sys.prefix), ROOT)
-    if failure and os.environ.get("DMS_REQUIRE") == "all":
+    is_required = os.environ.get("DMS_REQUIRE") == "all"
+    if not is_required and not is_p2p_configured():
+        return
+    if (failure := ensure_installed(Path(sys.prefix), ROOT)) and is_required:
         sys.exit(f"this run may not skip the tests of libp2p, which is not installed: {failure}")
 
 

@@ -17,8 +17,8 @@ from django.conf import settings
 from django.db import connections
 
 from capabilities.config.numbers import NUMBERS
-from node.models import Peer
 from node.peers.rules import hosting
+from node.peers.services.network import has_libp2p_only_peer
 from node.wake import NETWORK_QUEUE
 from node.workers.locks import lock_file_until_exit
 from workers.runtime.queues import list_consumed_queues
@@ -40,7 +40,7 @@ class Network(bootsteps.StartStopStep):
         super().__init__(worker, **options)
         self.enabled = (
             not without_libp2p
-            and hosting.is_p2p_enabled()
+            and hosting.is_p2p_allowed()
             and NETWORK_QUEUE in list_consumed_queues(worker.app)
         )
         self._bind = os.environ.get("DMS_BIND", "127.0.0.1")
@@ -49,18 +49,12 @@ class Network(bootsteps.StartStopStep):
         self._host: HostRunner | None = None
 
     def start(self, worker: Any) -> None:
-        if find_spec("libp2p") is None:
-            logger.info(
-                "the packages of requirements/p2p.txt are not installed: %s", hosting.WITHOUT_LIBP2P_TEXT
-            )
-            return
         home = settings.DMS_HOME
-        if not home.network_needed_file.exists():
-            # Before the look at the peers, so that a peer which comes after it leaves its demand.
-            home.network_on_demand_file.touch()
-            if hosting.needs_p2p_host_at_start(self._bind) or Peer.objects.exists():
-                home.network_needed_file.touch()
-            connections.close_all()
+        # Before the look at the peers, so that a peer which comes after it leaves its demand.
+        home.p2p_on_demand_file.touch()
+        if not home.p2p_needed_file.exists() and (hosting.is_p2p_configured() or has_libp2p_only_peer()):
+            home.p2p_needed_file.touch()
+        connections.close_all()
         self._thread.start()
 
     def close(self, worker: Any) -> None:
@@ -69,15 +63,22 @@ class Network(bootsteps.StartStopStep):
         if self._host is not None:
             self._host.cancel()
             self._thread.join(NUMBERS.p2p_stop_s)
+            # The next start decides anew whether the site needs a host.
+            settings.DMS_HOME.p2p_needed_file.unlink(missing_ok=True)
 
     def _run(self) -> None:
         home = settings.DMS_HOME
-        while not home.network_needed_file.exists():
+        while not home.p2p_needed_file.exists():
             if self._stop.wait(POLL_S):
                 return
             # A supervisor of this home deletes the file when it stops.
-            if not home.network_on_demand_file.exists():
-                home.network_on_demand_file.touch()
+            if not home.p2p_on_demand_file.exists():
+                home.p2p_on_demand_file.touch()
+        if find_spec("libp2p") is None:
+            logger.warning(
+                "the packages of requirements/p2p.txt are not installed: %s", hosting.WITHOUT_LIBP2P_TEXT
+            )
+            return
         lock_file_until_exit(home.path("run", "libp2p.lock"), wait=True)
         from workers.p2p.host_runner import HostRunner
 

@@ -11,7 +11,6 @@ import time
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from datetime import datetime
-from pathlib import Path
 from typing import TypedDict
 
 import click
@@ -26,8 +25,7 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.show import print_suggested_action
 from dmsweb.cli.deployment.waiting import wait_for_deployment
 from dmsweb.client import answers
-from dmsweb.launch import control, p2p_packages
-from dmsweb.launch.environment import get_venv_folder
+from dmsweb.launch import control
 from dmsweb.launch.listen import open_listener
 from dmsweb.launch.listen_settings import read_listen_options
 from dmsweb.launch.report import StartupError
@@ -85,7 +83,6 @@ def demo(session: Session, once: bool) -> None:
         if not completed:
             session.exit(EXIT_FAILED)
         if stays:
-            _install_libp2p()
             cleanup.pop_all()
 
 
@@ -100,13 +97,6 @@ def _start_site(session: Session, cleanup: ExitStack, *, once: bool) -> None:
         session.output.log(
             describe_first_login(created["admin"])[0]
         )  # nothing shows the password a second time
-
-
-def _install_libp2p() -> None:
-    """Install what `./dms` has left out to show the result sooner. The running site notices the packages."""
-    folder = get_venv_folder(ROOT)
-    if Path(sys.prefix) == folder:  # any other environment is the user's
-        p2p_packages.ensure_installed(folder, ROOT)
 
 
 def _use_local_site(session: Session) -> None:

@@ -43,7 +43,7 @@ def run_machine_checks(home: Home) -> list[CheckResult]:
         "gpu": gpu.check_gpu_toolkit,
         "gpu_suspend": gpu.check_gpu_suspend,
         "gpu_toolkit": gpu.check_toolkit_version,
-        "libp2p": network.check_libp2p_packages,
+        "libp2p": lambda: network.check_libp2p_packages(home),
         "oidc": identity.check_identity_provider,
         "upgrade": lambda: upgrade.check_upgrade_steps(home),
     }

@@ -24,6 +24,7 @@ from pathlib import Path, PurePath
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
+from dmsweb.launch import p2p_packages
 from dmsweb.launch.service import places
 
 RELEASES = places.CODE / "releases"
@@ -45,9 +46,13 @@ sys.exit(main())
 
 def copy_running_release(report: Callable[[str], object]) -> Path:
     """Copy the running code and its packages to the folder of this release, unless it exists; return the folder."""
+    if places.HOME.p2p_needed_file.exists():
+        p2p_packages.install_if_managed()
     own = dict(_iter_product_files())
     build = _compute_build_hash(own)
-    folder = RELEASES / f"{get_release_version()}-{build}"
+    # With another name, an upgrade to the same build can add the packages of libp2p.
+    extra = "" if p2p_packages.describe_why_missing(ROOT) else "-p2p"
+    folder = RELEASES / f"{get_release_version()}-{build}{extra}"
     if folder.is_dir():
         return folder
     report(f"copying release {folder.name} to {folder}")

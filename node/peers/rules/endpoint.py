@@ -8,7 +8,7 @@ The address of an endpoint is its public key, with hints on where to find it:
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from ipaddress import ip_address
@@ -145,6 +145,15 @@ def is_loopback_address(address: str) -> bool:
     """Say whether a site's URL or multiaddr only works on the site's own machine."""
     host = address.split("/")[2] if is_multiaddr(address) else urlsplit(address).hostname or ""
     return is_loopback_host(host)
+
+
+def is_libp2p_only_route(addresses: Sequence[str]) -> bool:
+    """Say whether a site with these addresses can be reached only over libp2p.
+
+    Loopback addresses count only if the site has no others, because it is then on this machine.
+    """
+    usable = [address for address in addresses if not is_loopback_address(address)] or addresses
+    return bool(usable) and all(map(is_multiaddr, usable))
 
 
 def order_with_endpoint(addresses: Iterable[str], endpoint: EndpointAddress) -> list[str]:

@@ -17,12 +17,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.models import NetworkHost, Node, Peer
+from node.models import NetworkHost, Node
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.rules.delivery import Unreachable
+from node.peers.rules.endpoint import is_libp2p_only_route
 from node.peers.rules.host_view import ConnectedPeer, HostState, ScoreRow
-from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT, is_p2p_enabled
+from node.peers.rules.hosting import NOT_NEEDED_TEXT, WITHOUT_LIBP2P_TEXT, is_p2p_allowed, is_p2p_configured
+from node.peers.rules.multiaddr import is_multiaddr
 from node.workers.stopping import sleep_unless_stopping
 
 LEASE = timedelta(seconds=NUMBERS.p2p_lease_s)
@@ -63,7 +65,9 @@ def release_p2p_host_lease(holder: str) -> None:
 
 
 def list_own_multiaddrs() -> list[str]:
-    """Return the addresses at which the site's host listens; none where no host runs."""
+    """Return the addresses at which the site's host listens, also while it restarts; none on a site without a host."""
+    if not is_p2p_host_wanted() and not is_p2p_host_up():
+        return []
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).exclude(state=NetworkHost.State.FAILED).first()
     return [str(address) for address in row.addresses] if row else []
 
@@ -80,24 +84,30 @@ POLL_S = 0.1
 T = TypeVar("T")
 
 
-def _is_start_deferred() -> bool:
-    """Say whether the start of the host still waits for the first other site."""
+def is_p2p_host_wanted() -> bool:
+    """Say whether a setting or another site has asked for the host."""
+    return is_p2p_configured() or (is_p2p_allowed() and settings.DMS_HOME.p2p_needed_file.exists())
+
+
+def start_p2p_host() -> None:
+    """Ask for the host, unless it is turned off or runs already, and wait a while until it is up."""
     home = settings.DMS_HOME
-    return bool(home.network_on_demand_file.exists() and not home.network_needed_file.exists())
+    if is_p2p_allowed() and home.p2p_on_demand_file.exists():
+        with suppress(FileExistsError):  # the file keeps the time of the first request
+            home.p2p_needed_file.touch(exist_ok=False)
+        _wait_for_p2p_host()
 
 
-def request_p2p_host(**_: Any) -> None:
-    """Ask for the host, which starts as soon as its packages are installed."""
-    # The file keeps the time of the first request. A home in which no site has run lacks its folder.
-    with suppress(FileExistsError, FileNotFoundError):
-        settings.DMS_HOME.network_needed_file.touch(exist_ok=False)
+def select_usable_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
+    """Return those of a site's addresses that a transport can dial. Start the host if it is the only route."""
+    if is_libp2p_only_route(addresses):
+        start_p2p_host()
+        return tuple(addresses)
+    others = tuple(address for address in addresses if not is_multiaddr(address))
+    return tuple(addresses) if len(others) == len(addresses) or is_p2p_host_up() else others
 
 
-def wait_for_p2p_host() -> None:
-    """Start the host if it waits for the first other site, and wait until it runs."""
-    if not settings.DMS_HOME.network_on_demand_file.exists():
-        return
-    request_p2p_host()
+def _wait_for_p2p_host() -> None:
     while _was_requested_recently() and not is_p2p_host_up():
         sleep_unless_stopping(POLL_S)
 
@@ -105,18 +115,17 @@ def wait_for_p2p_host() -> None:
 def _was_requested_recently() -> bool:
     """Say whether the host may still be starting. Counted from the demand, so that one which has failed is not."""
     try:
-        return bool(time.time() < settings.DMS_HOME.network_needed_file.stat().st_mtime + NUMBERS.p2p_start_s)
+        return bool(time.time() < settings.DMS_HOME.p2p_needed_file.stat().st_mtime + NUMBERS.p2p_start_s)
     except FileNotFoundError:
         return False
 
 
 def read_p2p_host_state() -> HostState:
     """Return the host's `state` (up, down, failed or off), `detail` in words, and `addresses`."""
-    if not is_p2p_enabled():
+    if not is_p2p_allowed():
         return {"state": "off", "detail": f"turned off (DMS_P2P): {WITHOUT_LIBP2P_TEXT}", "addresses": []}
-    if _is_start_deferred():
-        detail = "the libp2p host starts when this site knows another one"
-        return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
+    if not is_p2p_host_wanted() and not is_p2p_host_up():
+        return {"state": "off", "detail": NOT_NEEDED_TEXT, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
     if row is None and _was_requested_recently() and find_spec("libp2p"):
         return {"state": NetworkHost.State.DOWN, "detail": "the libp2p host is starting", "addresses": []}
@@ -176,11 +185,11 @@ def query_p2p_host(what: str) -> Any:
 
 
 def fetch_p2p_host_table(what: str, default: T) -> T:
-    """Return the host's table of peers (`dht`, `score`); `default` on a site that has neither a host nor a peer."""
+    """Return the host's table of peers (`dht`, `score`); `default` on a site that needs no host."""
     if not is_p2p_host_up():
-        if not Peer.objects.exists():
+        if not is_p2p_host_wanted():
             return default
-        wait_for_p2p_host()
+        _wait_for_p2p_host()
     response: T = query_p2p_host(what)
     return response
 

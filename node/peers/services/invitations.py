@@ -52,6 +52,7 @@ from node.peers.services.endpoint import (
     store_peer_endpoint,
     wait_for_endpoint,
 )
+from node.peers.services.host import select_usable_addresses
 from node.peers.services.peers import (
     issue_own_address_record,
     list_own_addresses,
@@ -395,6 +396,9 @@ def _send_accept_request(
     link: InvitationLink, addresses: tuple[str, ...], payload: Mapping[str, object]
 ) -> tuple[dict[str, Any], str]:
     """Ask the inviting site with the key of the link. Return its response, and the address that worked."""
+    addresses = select_usable_addresses(
+        addresses
+    )  # first, because the request may expire while libp2p starts
     nonce = time.time_ns()
     request = compose_envelope(
         to=Handle.from_did(link.did),

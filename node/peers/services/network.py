@@ -16,11 +16,11 @@ from node.actors.rules.handle import EMPTY
 from node.models import Peer
 from node.network.admission import HELLO
 from node.outside import OUTSIDE
-from node.peers.rules.endpoint import is_loopback_address
+from node.peers.rules.endpoint import is_libp2p_only_route, is_loopback_address
 from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr
 from node.peers.services import connections, hello
 from node.peers.services.peers import issue_own_address_record
-from node.peers.services.sending import resolve_peer_destination
+from node.peers.services.sending import list_peer_addresses, resolve_peer_destination
 
 ANNOUNCE = "/broadcast/hello"
 
@@ -40,6 +40,12 @@ def list_peers_to_connect() -> list[tuple[str, tuple[str, ...]]]:
         if addresses:
             peers.append((extract_peer_id(addresses[0]), addresses))
     return peers
+
+
+def has_libp2p_only_peer() -> bool:
+    """Say whether a known site has no other route than libp2p."""
+    peers = Peer.objects.filter(blocked_at=None, addresses__icontains="/p2p/")
+    return any(is_libp2p_only_route(list_peer_addresses(peer)) for peer in peers)
 
 
 def greet_connected_peer(peer_id: str) -> bool:

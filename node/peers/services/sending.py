@@ -42,7 +42,7 @@ from node.peers.rules.multiaddr import (
 )
 from node.peers.selectors.machines import find_site
 from node.peers.services.endpoint import is_endpoint_enabled
-from node.peers.services.host import is_p2p_host_up, wait_for_p2p_host
+from node.peers.services.host import is_p2p_host_up, select_usable_addresses, start_p2p_host
 from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import (
     TEXT_MAX,
@@ -151,10 +151,7 @@ def build_peer_destination(peer: Peer, handle: Handle | None = None) -> Destinat
     ordered = list_peer_addresses(peer)
     if not ordered:
         raise Unreachable("address", f"{peer} has published no address")
-    plain = [address for address in ordered if not is_multiaddr(address)]
-    if 0 < len(plain) < len(ordered) and not is_p2p_host_up():
-        ordered = plain
-    return Destination(handle or Handle.from_did(peer.did), tuple(ordered), peer)
+    return Destination(handle or Handle.from_did(peer.did), select_usable_addresses(ordered), peer)
 
 
 def list_peer_addresses(peer: Peer) -> list[str]:
@@ -189,6 +186,8 @@ def resolve_site_url(text: str, pin: str = "") -> Destination:
     require_agreement_not_ended(handle.did)
     require_not_blocked(peer)
     others = [other for other in peer.addresses if other != address] if peer else []
+    if not is_p2p_host_up():
+        others = [other for other in others if not is_multiaddr(other)]
     return Destination(handle, (address, *others), peer)
 
 
@@ -200,7 +199,7 @@ def _resolve_multiaddr(text: str) -> Destination:
     peer = Peer.objects.filter(did=handle.did).first()
     require_agreement_not_ended(handle.did)
     require_not_blocked(peer)
-    wait_for_p2p_host()  # before the message is signed, which may expire sooner than the host starts
+    start_p2p_host()  # before the message is signed, which may expire sooner than the host starts
     return Destination(handle, (address,), peer)
 
 
@@ -402,8 +401,6 @@ def send_with_retries(
     for attempt in range(rounds) if rounds else itertools.count():
         tried = tuple(addresses)
         for index, address in enumerate(tried):
-            if is_multiaddr(address):
-                wait_for_p2p_host()
             left_s = ends_at - time.monotonic()
             if left_s <= 0:
                 break

@@ -62,16 +62,15 @@ def fake_site(monkeypatch, tmp_path):
     monkeypatch.setattr(demo, "wait_for_deployment", wait_for)
     monkeypatch.setattr(demo, "_wait_for_node", lambda _: {"executors": executors})
     monkeypatch.setattr(demo, "_create_login_link", lambda _: "LINK")
-    monkeypatch.setattr(demo, "_install_libp2p", lambda: site.events.append("install libp2p"))
     return site
 
 
-def test_successful_demo_is_quiet_and_leaves_a_site_with_libp2p(fake_site, capsys):
+def test_successful_demo_is_quiet_and_leaves_a_running_site(fake_site, capsys):
     assert run(["demo"]) == 0
     out, err = capsys.readouterr()
     assert err.splitlines() == ["starting the site", "deploying examples/hello-process.yaml"]
     assert "LINK" in out and "dms site down" in out and out.count("dms doctor") == 1
-    assert fake_site.events == ["install libp2p"]
+    assert fake_site.events == []
 
 
 def test_once_stops_the_site_and_prints_the_released_fields(fake_site, capsys):

@@ -12,6 +12,7 @@ import pytest
 
 from capabilities.rules.product import ROOT
 from dmsweb.launch import assets, broker, environment, p2p_packages
+from node.peers.rules.hosting import P2P_VARIABLES
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def launcher():
 def set_up(launcher, monkeypatch, tmp_path):
     """Return a function that sets up for a command on Python 3.13 without a Redis, and lists what it installs."""
     installed = []
-    for name in ("REDIS_URL", "REDIS_URL_FILE"):
+    for name in ("REDIS_URL", "REDIS_URL_FILE", "DMS_P2P"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(broker, "_find_system_program", lambda: None)
@@ -42,14 +43,22 @@ def set_up(launcher, monkeypatch, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("command", ["demo", "--home here site demo --once"])
-def test_demo_gets_a_redis_and_does_not_wait_for_libp2p(set_up, command):
+@pytest.mark.parametrize("command", ["demo", "--home here site demo --once", "up"])
+def test_start_gets_a_redis_and_no_libp2p(set_up, command):
     assert set_up(command) == ["valkey", "base"]
+
+
+@pytest.mark.parametrize("name", [*P2P_VARIABLES, "DMS_ADVERTISE"])
+def test_setting_of_libp2p_installs_it_also_after_a_command_without_it(set_up, launcher, monkeypatch, name):
+    before = launcher["fingerprint"](str(ROOT))
+    monkeypatch.setenv(name, "none")
+    assert launcher["fingerprint"](str(ROOT)) != before
+    assert set_up("up")[-1] == "p2p"
 
 
 def test_redis_of_the_machine_is_preferred(set_up, monkeypatch):
     monkeypatch.setattr(broker, "_find_system_program", lambda: "redis-server")
-    assert set_up("up") == ["base", "p2p"]
+    assert set_up("up") == ["base"]
 
 
 def test_missing_redis_is_reported_before_any_installation(set_up, monkeypatch, capsys):
@@ -57,7 +66,7 @@ def test_missing_redis_is_reported_before_any_installation(set_up, monkeypatch, 
     assert set_up("demo") == []
     (line,) = capsys.readouterr().err.splitlines()
     assert "apt-get install redis-server" in line
-    assert set_up("compose up") == ["base", "p2p"]
+    assert set_up("compose up") == ["base"]
 
 
 def test_redis_is_found_beside_the_base_python(monkeypatch, tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 
 import pytest
 
@@ -13,7 +14,7 @@ from dmsweb.launch.doctor import network
 from dmsweb.launch.environment import SetupError
 from dmsweb.launch.roles import SiteRole
 from node.peers.rules.hosting import P2P_VARIABLES
-from node.peers.services.host import request_p2p_host
+from tests.support.services import wait_for
 
 
 @pytest.fixture
@@ -31,6 +32,7 @@ def tries(monkeypatch):
     monkeypatch.setattr(p2p_packages, "ensure_requirements", ensure)
     monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", list)
     monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: (3, 13))
+    monkeypatch.setattr(p2p_packages, "is_managed_environment", lambda: True)
     monkeypatch.setenv("DMS_P2P", "on")
     return seen, reasons
 
@@ -86,18 +88,19 @@ def test_transient_install_failure_is_retried_after_a_delay(tries, checkout, mon
     assert len(tries[0]) == 2
 
 
-def test_libp2p_is_not_installed_when_the_network_is_disabled(tries, checkout, monkeypatch):
-    monkeypatch.setenv("DMS_P2P", "off")
-    assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
-    assert tries[0] == []
-    assert "off" in network.check_libp2p_packages().detail
+@pytest.mark.parametrize(("setting", "detail"), [("off", "off"), ("", "not needed")])
+def test_doctor_does_not_miss_libp2p_that_nobody_needs(tries, checkout, monkeypatch, setting, detail):
+    monkeypatch.setattr(network, "ROOT", checkout)
+    monkeypatch.setenv("DMS_P2P", setting)
+    check = network.check_libp2p_packages(Home(checkout))
+    assert check.ok and check.detail.startswith(detail)
 
 
 def test_doctor_explains_the_effect_and_fix_of_missing_libp2p(tries, checkout, monkeypatch):
     monkeypatch.setattr(network, "ROOT", checkout)
-    assert network.check_libp2p_packages().ok is False
+    assert network.check_libp2p_packages(Home(checkout)).ok is False
     p2p_packages.ensure_installed(checkout / ".venv", checkout)
-    check = network.check_libp2p_packages()
+    check = network.check_libp2p_packages(Home(checkout))
     assert "no gmp.h" in check.detail
     assert "only HTTPS" in check.cost
     assert "libgmp-dev" in check.hint
@@ -126,26 +129,31 @@ def test_update_needs_no_compiler_once_fastecdsa_is_built(tries, checkout, monke
     assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
 
 
-@pytest.mark.parametrize("peer_comes_first", [False, True])
-def test_running_site_uses_packages_that_are_installed_later(
-    tmp_path, monkeypatch, settings, peer_comes_first
+@pytest.mark.parametrize("has_peer", [False, True])
+def test_site_installs_the_packages_once_it_needs_them_and_then_starts_the_host(
+    tmp_path, monkeypatch, has_peer
 ):
     for name in P2P_VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    settings.DMS_HOME = home = Home(tmp_path)
+    home, installed, python = Home(tmp_path), tmp_path / "installed", tmp_path / "python"
     home.create()
-    monkeypatch.setattr(p2p_packages, "describe_why_missing", lambda _: "not installed")
-    role = SiteRole(home, "127.0.0.1", 0)
+    python.write_text(f'#!/bin/sh\necho "$@" >> {installed}\n')
+    python.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(python))
+    monkeypatch.setattr(p2p_packages, "is_managed_environment", lambda: True)
+    monkeypatch.setattr(
+        p2p_packages, "describe_why_missing", lambda _: "" if installed.exists() else "missing"
+    )
+    role = SiteRole(home, "192.0.2.1", 0)
     with socket.socket() as listener:
-        role.build_recipes({}, {"node_id": "1", "knows_sites": False}, listener)
-    if peer_comes_first:
-        request_p2p_host()
-    assert role.take_deferred_recipe() is None
-    assert "not installed" in role.network_words
-
-    monkeypatch.setattr(p2p_packages, "describe_why_missing", lambda _: "")
-    if not peer_comes_first:
+        recipes = role.build_recipes({}, {"node_id": "1", "has_libp2p_only_peer": has_peer}, listener)
+    assert "network" not in {recipe.name for recipe in recipes}
+    if not has_peer:
+        assert (role.take_deferred_recipe(), role.network_words) == (None, "")
+        home.p2p_needed_file.touch()
         assert role.take_deferred_recipe() is None
-        request_p2p_host()
-    assert role.take_deferred_recipe().name == "network"
+    assert "only HTTPS" in role.network_words
+
+    assert wait_for(role.take_deferred_recipe).name == "network"
     assert role.network_words == ""
+    assert installed.read_text() == "-P -m dmsweb.launch.p2p_packages\n"

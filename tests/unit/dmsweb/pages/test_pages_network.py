@@ -52,18 +52,20 @@ def test_table_is_filtered_by_state(people, state, found):
         assert "Nothing matches" in said(client.get("/peers/?state=unreachable"))
 
 
-def test_without_a_libp2p_host_the_table_uses_stored_state_and_explains_why(people, monkeypatch):
+def test_without_a_libp2p_host_the_table_uses_stored_state_and_does_not_mention_it(people, monkeypatch):
     peers = create_known_sites(2)
     Peer.objects.filter(pk=peers[1].pk).update(last_error="no way", last_error_at=peers[0].last_seen_at)
-    monkeypatch.setenv("DMS_P2P", "off")
     client = people.client("alice")
     page = said(client.get("/peers/"))
-    assert "this site uses only HTTPS" in page
+    assert "libp2p host" not in page and "Score" not in page
     assert "Online" in row(page, peers[0])
     assert "no way" in row(page, peers[1])
     assert said(client.get("/peers/?state=reachable")).count('id="peer-') == 1
     page = said(client.get(f"/peers/{peers[0].pk}/"))
-    assert "The libp2p host counts the scores" in page
+    assert "libp2p host" not in page and "Score" not in page
+    monkeypatch.setenv("DMS_P2P", "on")
+    assert "this site uses only HTTPS" in said(client.get("/peers/"))
+    assert "The libp2p host counts the scores" in said(client.get(f"/peers/{peers[0].pk}/"))
 
 
 def test_the_page_of_a_site_explains_its_score(people):
@@ -139,10 +141,8 @@ def test_banned_peer_is_shown_even_if_no_site_is_known(people):
     assert "its score is -2890" in page
 
 
-def test_machines_page_explains_how_to_join_when_no_site_is_known(people, monkeypatch):
-    monkeypatch.setenv("DMS_P2P", "off")
+def test_machines_page_explains_how_to_join_when_no_site_is_known(people):
     assert "one site invites and the other joins" in said(people.client("alice").get("/nodes/"))
-    assert "this site uses only HTTPS" in said(people.client("alice").get("/peers/"))
 
 
 def test_topology_data_has_the_sites_and_measured_links(people):
