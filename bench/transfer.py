@@ -2,7 +2,7 @@
 
 Half of the bytes are one file, and the others are files of 64 KiB. The files are at the first site already. Our time is
 what the first start of a service that mounts them takes longer than the second one.
-`DMS_BENCH_TRANSFER_MIB` sets the size, and `DMS_BENCH_TRANSPORT=libp2p` replaces HTTPS.
+`DMS_BENCH_TRANSFER_MIB` sets the size, and `DMS_BENCH_TRANSPORT=libp2p` sends signed messages instead of a stream.
 `DMS_BENCH_FIGURES=transfer-dataset` measures only that kind.
 
 With `DMS_BENCH_TRANSPORT=iroh`, the sites are in two homes with a slow line between them, which rsync also uses.

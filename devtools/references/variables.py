@@ -379,7 +379,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_P2P",
             "`on` starts the [libp2p host](networking.md#libp2p-between-sites) with the site. "
-            "`off` never starts it.",
+            "`off` never starts it. Setting one of the three variables with addresses also starts it.",
             "when needed",
         ),
         V(

@@ -22,6 +22,7 @@ from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
 from node.models import Allowance, LoggerSettings, Node, Peer, SiteSettings, Volume
+from node.peers.services.network import has_libp2p_only_peer
 
 # The site cannot tell that somebody has taken a step, so it names the steps for a while.
 SHOWN_FOR: Final = timedelta(days=30)
@@ -80,6 +81,7 @@ SIGNS: Final[Mapping[str, Sign]] = {
     "shared_service": lambda _: settings.DMS_HOME.is_service_home and connection.vendor == "postgresql",
     "mail": lambda _: "DMS_EMAIL_HOST" in os.environ or SiteSettings.objects.exclude(mail_host="").exists(),
     "other_sites": lambda _: Peer.objects.exists(),
+    "libp2p_only_sites": lambda _: has_libp2p_only_peer(),
     "contracts": partial(_list_matching_deployments, r'"contracts": \{"'),
     "redeploy": partial(_list_matching_deployments, r'"failure_recovery": "redeploy"'),
     "several_containers": partial(_list_matching_deployments, r'"executor": "docker".*"executor": "docker"'),
