@@ -211,9 +211,6 @@ class Numbers(BidNumbers):
     job_backoff_max_s: float = 3_600.0
     job_away_s: float = 120.0  # a shorter silence of an orchestrator may be a restart
     job_orphaned_s: float = 7 * 86_400.0  # a job is paused after so long without its orchestrator
-    job_orphaned_earlier_s: float = (
-        3 * 3_600.0
-    )  # it ends after so long if either site runs a release before 0.5
     # The same for a job that the orchestrator would redeploy. A restart of a site (7 s) must not end its jobs: with the
     # age of the last report and the pauses between tries, a restart takes at most 16 s.
     job_lease_s: float = 20.0
@@ -699,8 +696,6 @@ class Numbers(BidNumbers):
                 values[field.name] = int(text) if field.type == "int" else float(text)
             except ValueError:
                 raise ValueError(f"{name}={text!r} is not a number; unset it or give a number") from None
-        if "job_orphaned_s" in values:
-            values.setdefault("job_orphaned_earlier_s", values["job_orphaned_s"])
         # One of the two without the other could let work run twice.
         if environ.get("DMS_FAILOVER") == "1" and not values.keys() & FAILOVER.keys():
             values |= FAILOVER

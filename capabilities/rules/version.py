@@ -21,18 +21,6 @@ def is_same_version(own: str, other: str) -> bool:
     return own_release == other_release and (own_hash == other_hash or "" in (own_hash, other_hash))
 
 
-def is_version_at_least(reported: str, minimum: str) -> bool:
-    """Say whether `reported`, the version that another site reported, is at least `minimum`.
-
-    A missing or invalid version counts as old, so that the site gets only messages that every release understands.
-    """
-    reported_match, minimum_match = VERSION_PATTERN.match(reported), VERSION_PATTERN.match(minimum)
-    assert minimum_match, minimum
-    return reported_match is not None and tuple(map(int, reported_match.groups())) >= tuple(
-        map(int, minimum_match.groups())
-    )
-
-
 def is_older_release(reported: str, release: str) -> bool:
     """Say whether `reported`, the version that another site reported, is before `release`; false if it is invalid."""
     reported_match, release_match = VERSION_PATTERN.match(reported), VERSION_PATTERN.match(release)

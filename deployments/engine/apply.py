@@ -140,8 +140,7 @@ def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action
             _apply_instance_action(deployment, facts, action, now)
         case actions.MarkLost():
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
-            if (part := facts.parts[action.site]).offline_limit_s:
-                suspend_spans(deployment.pk, part.site, part.heard_at)
+            suspend_spans(deployment.pk, action.site, facts.parts[action.site].heard_at)
             machines = list_machine_names(
                 instance for instance in facts.instances if instance.site == action.site
             )
@@ -237,12 +236,12 @@ def _apply_instance_action(
             instances.request_preparation(rows)
         case actions.RunBeside():
             instances.run_beside_predecessors(deployment, rows)
-            instances.inject_peer_addresses(deployment, rows, any_remote=bool(sites))
+            instances.inject_peer_addresses(deployment, rows)
             record_timeline_event(deployment, EventKind.UPDATE, StartingBeside(services))
         case actions.SwitchOver():
             if not _is_first_to_serve(action):
                 instances.switch_over(deployment, rows)
-            instances.inject_peer_addresses(deployment, rows, any_remote=bool(sites))
+            instances.inject_peer_addresses(deployment, rows)
         case actions.ActivateStandby():
             rows.update(spare=False)
             first = action.instances[0]

@@ -23,7 +23,6 @@ from deployments.engine.facts import (
     RoundWon,
 )
 from deployments.engine.plan import Commit, RequestBids, StepPlan
-from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placement import choose_nodes_to_ask, has_queue_timed_out
 from deployments.engine.subjects import Instance, MachineFacts
 from deployments.engine.update import moves
@@ -150,7 +149,7 @@ def build_round_request(
     change = compute_instance_change(facts)
     outdated_by_site: dict[str, OutdatedThere] = {}
     for instance in facts.live:
-        if instance.site and instance.key in change.outdated and not facts.is_on_legacy_site(instance):
+        if instance.site and instance.key in change.outdated:
             site_entry = outdated_by_site.setdefault(instance.site, {"Instances": [], "Back": change.back})
             site_entry["Instances"].append(f"{instance.name}~{instance.round}")
     local_request = account_for_own_instances(
@@ -404,7 +403,7 @@ class Bidder:
             notify_blocked_recovery(deployment, ensemble, nodes, now)
             return RoundFailed(nodes, tuple(lines), eviction_s=eviction_s)
         outage = queue.is_awaiting_executors(ensemble, nodes, lines, now)
-        would_wait = facts.queue_wanted or facts.queued or earlier_releases.cannot_borrow_capacity(facts)
+        would_wait = facts.queue_wanted or facts.queued
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
         if has_queue_timed_out(facts, now) or not (outage or may_wait or eviction_s):
             lines = add_overall_reasons(ensemble, nodes, lines)

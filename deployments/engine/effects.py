@@ -267,13 +267,9 @@ def apply_desired_to_part(part: PartFacts, desired: Desired, now: datetime) -> P
     if starts_new_work(part.state, desired):
         part = replace(part, heard_at=now, lost_at=None, left_at=None, stop_asked_at=None, tries=0)
         part = replace(part, refusal="", refusal_lines=(), abandoned=None)
-    part = replace(
+    return replace(
         part, generation=part.generation + 1, state=derive_requested_part_state(part.state, desired)
     )
-    if part.whole and part.state is PartState.ENDED:
-        # No confirmation is expected for an ended part on a legacy site.
-        return replace(part, observed_generation=part.generation)
-    return part
 
 
 def derive_desired_state(action: plan.InstanceAction) -> Desired:

@@ -410,13 +410,9 @@ class DeploymentFacts:
             for instance in self.live
         )
 
-    def is_on_legacy_site(self, instance: Instance) -> bool:
-        """Return whether an instance is on a site that cannot change a part."""
-        return bool(instance.site) and self.parts[instance.site].whole
-
     def is_prepared(self, instance: Instance) -> bool:
-        """Return whether an instance is ready to start. A legacy site cannot prepare, so its commit is enough."""
-        return instance.phase is Phase.STANDING_BY and (instance.prepared or self.is_on_legacy_site(instance))
+        """Return whether an instance is ready to start."""
+        return instance.phase is Phase.STANDING_BY and instance.prepared
 
     def list_ensemble_nodes(self, names: tuple[str, ...]) -> tuple[str, ...]:
         """Return the ensemble nodes of these allocations."""

@@ -168,5 +168,5 @@ def _describe_pending_trial(facts: DeploymentFacts, instance: Instance, now: dat
     others_wait = any(other.new for other in facts.primaries.on_trial)
     if others_wait and not rollout.has_passed_trial(facts, instance, now, policy.delay_s):
         return "the end of the delay after {}"
-    monitored = rollout.has_passed_trial(facts, instance, now, rollout.compute_monitoring_s(facts, instance))
+    monitored = rollout.has_passed_trial(facts, instance, now, policy.monitor_s)
     return "" if monitored else "the end of the monitoring of {}"

@@ -34,9 +34,6 @@ from deployments.placement.services.commit import recommit_instances
 from deployments.remote.services.parts import (
     build_address_environment,
     push_desired_to_parts,
-    warn_of_fixed_disks,
-    warn_of_lost_results,
-    warn_of_unkept_containers,
 )
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.parts import add_default_environment
@@ -94,7 +91,7 @@ def _link_predecessors(deployment: Deployment, rows: QuerySet[Allocation]) -> li
     return keys
 
 
-def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation], *, any_remote: bool) -> None:
+def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     """Give new local instances the addresses of the others, and report data that stays on their old machines."""
     ensemble = load_scaled_ensemble(deployment)
     # Instances on one node find each other by name; those on several need each other's addresses.
@@ -102,10 +99,6 @@ def inject_peer_addresses(deployment: Deployment, rows: QuerySet[Allocation], *,
         inject_environment(rows.filter(node__site="", execution_id=""), build_address_environment(deployment))
     if _knows_several_nodes():
         record_volumes_left_behind(deployment, ensemble, rows)
-    if any_remote:
-        warn_of_unkept_containers(deployment, rows)
-        warn_of_fixed_disks(deployment, rows)
-        warn_of_lost_results(deployment, rows)
 
 
 @read_once

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from django.db.models import Exists, Min, OuterRef, Q
+from django.db.models import Min, Q
 from django.db.models.functions import Coalesce
 
 from capabilities.config.numbers import NUMBERS
@@ -318,13 +318,9 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
     parts = {}
     for row in deployment.parts.order_by("pk"):
         name, peer = names.name(row.site), names.find_peer(row.site)
-        downtime_s = 0.0
-        if row.lost_at and not row.offline_limit_s:
-            downtime_s = measure_downtime_s(row.lost_at, now)
         parts[row.site] = PartFacts(
             site=row.site,
             name=name,
-            whole=row.whole,
             state=PartState(row.state),
             generation=row.generation,
             observed_generation=row.observed_generation,
@@ -334,8 +330,6 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             is_reachable=peer is not None and peer.state == "reachable",
             lost_at=row.lost_at,
             left_at=row.left_at,
-            offline_limit_s=row.offline_limit_s,
-            downtime_s=downtime_s,
             stop_asked_at=row.stop_asked_at,
             tries=row.tries,
             trouble=row.trouble,
@@ -364,7 +358,6 @@ def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
     parted = row.site in get_site_context().ended
     overdue = find_pause_reason((now - row.confirmed_at).total_seconds(), row.offline_limit_s, row.budget_s)
     return JobFacts(
-        whole=row.whole,
         confirmed_at=row.confirmed_at,
         lease_s=row.lease_s,
         offline_limit_s=row.offline_limit_s,
@@ -379,12 +372,11 @@ def load_predecessor_facts(deployment: Deployment) -> tuple[Predecessor, ...]:
     """Return the unfinished deployments that this deployment replaces."""
     if not deployment.predecessors:
         return ()
-    whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)
     rows = Deployment.objects.filter(EXPECTED_TO_RUN, pk__in=deployment.predecessors).order_by("created_at")
     return tuple(
-        Predecessor(id=key, name=name, stopping=desired == Desired.STOP and not paused_at, whole=has_whole)
-        for key, name, desired, paused_at, has_whole in rows.values_list(
-            "pk", "name", "desired", Coalesce("asleep_at", "off_hours_at"), Exists(whole)
+        Predecessor(id=key, name=name, stopping=desired == Desired.STOP and not paused_at)
+        for key, name, desired, paused_at in rows.values_list(
+            "pk", "name", "desired", Coalesce("asleep_at", "off_hours_at")
         )
     )
 

@@ -18,7 +18,6 @@ from deployments.engine.reconcile import reconcile
 from deployments.engine.subjects import PartFacts
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.placement.bids.services.rounds import can_change_parts
 from deployments.placement.plan.services import TrialRound
 from deployments.rules.versions import build_desired_allocations
 from deployments.spec.ensemble import compute_start_levels
@@ -50,7 +49,7 @@ def preview_launch(trial: TrialRound, now: datetime) -> list[PlannedAction]:
     ]
     names = SiteNames()
     sites = {
-        site: PartFacts(site=site, name=names.name(site), whole=not can_change_parts(site), heard_at=now)
+        site: PartFacts(site=site, name=names.name(site), heard_at=now)
         for site in {node.site for node in nodes} - {""}
     }
     return _serialize_actions(

@@ -1,8 +1,4 @@
-"""The provider's side: stores an orchestrator's request as a job's desired state, and reconciles the job.
-
-Releases since 0.3 send the desired state of the whole part (`accept_part_request`). Earlier ones commit and start a
-part in two messages.
-"""
+"""The provider's side: stores an orchestrator's request as a job's desired state, and reconciles the job."""
 
 from __future__ import annotations
 
@@ -21,8 +17,6 @@ from deployments.lifecycle.allocation.services.lifecycle import request_instance
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.services.commit import extend_commits, lock_for_commits
 from deployments.remote.messages import (
-    AllocateRequest,
-    CommitRequest,
     PartHeader,
     PartRequest,
     WantedInstance,
@@ -87,64 +81,6 @@ def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) 
             deployment.save(update_fields=["asleep_at"])
         advance_without_bids(deployment)
         accept_network_plan(deployment, request.network, now)
-    return deployment
-
-
-def commit_legacy_job(invoker: Identity, request: CommitRequest, now: datetime) -> Deployment:
-    """Commit a whole job for an orchestrator before 0.3; a repeated request changes nothing."""
-    ensemble = parse_ensemble_document(request.ensemble).require_ensemble()
-    if set(ensemble.nodes) != set(request.nodes):
-        raise Refusal(
-            "invalid_request", "Nodes does not have the same names as the ensemble's nodes", status=400
-        )
-    with transaction.atomic():
-        deployment, job = _lock_existing_job(invoker, request)
-        if deployment is not None and job is not None and job.epoch == request.epoch:
-            if deployment.status in states.TERMINAL or deployment.stopping:
-                raise jobs.build_stale_epoch_refusal(request.epoch, job.epoch)
-            return deployment
-        held = [
-            WantedInstance(
-                name=name,
-                round=request.epoch,
-                peer=request.nodes[node.name],
-                desired=Desired.HOLD,
-                attempts=request.attempts.get(name, 0),
-            )
-            for node in ensemble.nodes.values()
-            for name in node.allocations
-        ]
-        if deployment is not None:
-            deployment.instances.update(desired=Desired.RETIRE)
-        deployment = admission.admit_new_instances(
-            invoker, deployment, request, ensemble, request.nonce, held, now
-        )
-        Job.objects.filter(pk=deployment.pk).update(epoch=request.epoch, generation=0, lease_s=0, over=False)
-        advance_without_bids(deployment)
-    return deployment
-
-
-def start_legacy_job(invoker: Identity, request: AllocateRequest, now: datetime) -> Deployment:
-    """Start a job that was committed as a whole; a repeated request changes nothing."""
-    with transaction.atomic():
-        deployment, job = jobs.get_job(invoker, request.ensemble_id, request.epoch, lock=True)
-        rows = deployment.instances.filter(round=job.epoch)
-        ending = deployment.stopping or deployment.status in states.TERMINAL
-        if rows.exclude(execution_id="").exists():
-            return deployment  # already started
-        if not ending and not rows.filter(desired=Desired.HOLD).exists():
-            return deployment  # already requested to start
-        if ending or (job.committed_until is not None and job.committed_until < now):
-            raise Refusal(
-                "commit_expired",
-                f"the reservation for deployment {request.ensemble_id[:8]} has expired",
-                status=409,
-                hint="ask for bids again",
-            )
-        extend_commits(deployment, list(rows.select_related("node")), now)
-        _make_serving(deployment, rows, request.environment)
-        Job.objects.filter(pk=job.pk).update(lease_s=request.lease_s, confirmed_at=now)
-        advance_without_bids(deployment)
     return deployment
 
 

@@ -14,7 +14,6 @@ from deployments.engine.effects import predict_facts_after
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, StepPlan
 from deployments.engine.rules import (
-    earlier_releases,
     evictions,
     losses,
     parts,
@@ -54,7 +53,6 @@ ORCHESTRATOR_RULES: Final[tuple[EngineRule, ...]] = (
     retirement.retire_unresumable,  # It should start again, but cannot on its old machine.
     retirement.retire_superseded,  # It is new, and no longer needed.
     restores.abandon_restores,  # It waits for restores that have failed or are no longer needed.
-    earlier_releases.retire_changed_parts,  # A new version changes a part on a site that cannot do that.
     retirement.retire_blocking_instances,  # Its successor is prepared, and cannot run beside it.
     relocation.abandon_offline_jobs,  # It is retired, and its owner does not wait for its machine.
     startup.switch_to_successors,  # Its successor has run beside it, and is up.
@@ -86,7 +84,6 @@ PROVIDER_RULES: Final[tuple[EngineRule, ...]] = (
     losses.write_off_lost_instances,
     # It ends what it may no longer run, so that the orchestrator places it again.
     termination.end_disallowed_instances,
-    termination.fail_launch,
     startup.resume_ended_instances,
     startup.start_local_instances,
 )

@@ -204,7 +204,6 @@ class PartFacts:
 
     site: str
     name: str
-    whole: bool = False  # the site runs a release that cannot change a part
     state: PartState = PartState.WANTED
     generation: int = 0
     observed_generation: int = 0
@@ -214,8 +213,6 @@ class PartFacts:
     is_reachable: bool = False  # the last message to or from its site, about anything, has arrived
     lost_at: datetime | None = None
     left_at: datetime | None = None  # when the site announced its shutdown
-    offline_limit_s: float | None = None
-    downtime_s: float = 0.0  # of this site since `lost_at`; only read if it can matter
     stop_asked_at: datetime | None = None
     tries: int = 0
     trouble: str = ""
@@ -228,7 +225,6 @@ class PartFacts:
 class JobFacts:
     """The provider's view of the site that orchestrates the deployment."""
 
-    whole: bool = False
     confirmed_at: datetime
     lease_s: float = 0.0
     offline_limit_s: float | None = None
@@ -245,7 +241,6 @@ class Predecessor:
     id: str
     name: str
     stopping: bool = False
-    whole: bool = False  # it has a part on a site that cannot lend its capacity to a successor
 
     def __str__(self) -> str:
         return f"{self.name} ({self.id[:8]})"

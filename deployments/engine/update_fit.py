@@ -76,43 +76,22 @@ def _try_placement(
     nodes = facts.list_ensemble_nodes(facts.missing)
     homes = placement.map_required_machines(facts, nodes)
     pinned_ensemble = pin_to_machines(ensemble, facts.missing, homes)
-    # A legacy site bids only after its whole part has ended, so it is not asked now.
-    on_legacy_sites = {
-        instance.node: instance
-        for instance in facts.active
-        if facts.is_on_legacy_site(instance) and instance.node in nodes
-    }
-    legacy_sites = {instance.site for instance in on_legacy_sites.values()}
-    gaps = {
-        instance.name: f"{facts.parts[instance.site].name} runs an earlier release, which stops its whole part first"
-        for instance in facts.active
-        if instance.site in legacy_sites
-    }
-    places = {desired.node: desired.place for desired in facts.update.other.values()} if facts.update else {}
-    staying = {
-        desired.node
-        for desired in facts.version.values()
-        if desired.node in on_legacy_sites and places.get(desired.node) == desired.place
-    }
-    names = [name for name in nodes if name not in staying]
-    if not names:
-        return UpdateFit(gaps=gaps)
-    requested = build_round_request(facts, deployment, pinned_ensemble, names)
+    requested = build_round_request(facts, deployment, pinned_ensemble, nodes)
     allowed = resolve_deployment_sites(deployment, ensemble)
     offered, lines = collect_preview_bids(
         requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD, own_only=allowed.own_only
     )
     priced, barred = partition_allowed_bids(allowed, offered)
-    unchanged = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(names))
+    unchanged = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(nodes))
     others = {row.ensemble_node: row.node for row in unchanged.select_related("node").defer("spec")}
-    bids, obstacles = choose_winning_bids(pinned_ensemble, names, priced, others)
+    bids, obstacles = choose_winning_bids(pinned_ensemble, nodes, priced, others)
     if obstacles is not None:
         consent: tuple[Stranger, ...] = ()
         if barred:
-            consent = tuple(list_sites_needing_consent(pinned_ensemble, names, offered, others, allowed))
+            consent = tuple(list_sites_needing_consent(pinned_ensemble, nodes, offered, others, allowed))
         return UpdateFit(fits=False, reasons=(*barred, *obstacles, *lines), consent=consent)
     downtime_reasons = dict(_iter_downtime_reasons(facts, deployment, pinned_ensemble, bids))
-    return UpdateFit(bids=bids, gaps=downtime_reasons | gaps)
+    return UpdateFit(bids=bids, gaps=downtime_reasons)
 
 
 def _iter_downtime_reasons(

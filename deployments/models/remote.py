@@ -30,11 +30,6 @@ class Part(Leased):
     epoch = models.PositiveIntegerField(
         "first bidding round", help_text="The bidding round in which the other site got the part."
     )
-    whole = models.BooleanField(
-        "cannot be changed",
-        default=False,
-        help_text="Whether the other site runs an old release, which can only start and stop a part as a whole.",
-    )
     state = models.CharField(
         max_length=10,
         choices=[(choice.value, choice.value.title()) for choice in PartState],
@@ -101,7 +96,7 @@ class Part(Leased):
         blank=True,
         help_text=(
             "For how many seconds the other site keeps running the part while this site is offline. Empty "
-            "for releases before 0.5."
+            "if its bid named no limit."
         ),
     )
     slack = models.DurationField(
@@ -169,10 +164,7 @@ class Job(models.Model):
     )
     generation = models.BigIntegerField(
         default=0,
-        help_text=(
-            "The number of the latest desired state that the orchestrator has sent. 0 if the orchestrator's "
-            "release sends none."
-        ),
+        help_text="The number of the latest desired state that the orchestrator has sent.",
     )
     committed_until = models.DateTimeField(
         "reserved until",
@@ -193,8 +185,8 @@ class Job(models.Model):
         null=True,
         blank=True,
         help_text=(
-            "After how many seconds without contact to the orchestrator the part is paused. Empty for "
-            "releases before 0.5."
+            "After how many seconds without contact to the orchestrator the part is paused. Empty if "
+            "the bid named no limit."
         ),
     )
     budget_s = models.FloatField(
@@ -246,8 +238,3 @@ class Job(models.Model):
 
     def __str__(self) -> str:
         return f"part {self.deployment_id[:8]} of {self.site[-12:]}"
-
-    @property
-    def whole(self) -> bool:
-        """Whether its orchestrator can only start and end it as a whole."""
-        return not self.generation

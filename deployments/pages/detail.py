@@ -470,7 +470,7 @@ def _build_step_notes(
     if total_bids := sum(bids.values()):
         notes["Bids"] = f"{total_bids - bids.get(Bid.Verdict.REFUSED, 0)} of {total_bids} offered"
     newest = [line.part for line in parts if line.part.state != states.PartState.ENDED]
-    if waits_for := [part for part in newest if part.state in (part.State.WANTED, part.State.REFUSED)]:
+    if waits_for := [part for part in newest if part.state == part.State.WANTED]:
         notes["Committing"] = f"{len(newest) - len(waits_for)} of {len(newest)} sites"
     elif allocations:
         notes["Committing"] = f"{total} of {total}"

@@ -123,16 +123,11 @@ class Taken(Message):
     error: str = Field("", alias="Error")
 
 
-class OfEpoch(Message):
-    """An ensemble, and the bidding round of its orchestrator."""
+class PartHeader(Message):
+    """The facts that a provider needs of the deployment of which it runs a part."""
 
     ensemble_id: str = Field(alias="EnsembleID", pattern=ID_PATTERN)
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
-
-
-class PartHeader(OfEpoch):
-    """The facts that a provider needs of the deployment of which it runs a part."""
-
     name: str = Field("", alias="Name", max_length=200, pattern=TEXT)
     deadline: AwareDatetime | None = Field(
         None, alias="Deadline", description="Time by which the deployment must run."
@@ -181,12 +176,12 @@ class WantedInstance(Message):
         None,
         alias="Resume",
         description="`on_node`: each attempt continues with the results of the one before. "
-        "`unattended`: the provider also resumes it after an eviction. Since 0.6.",
+        "`unattended`: the provider also resumes it after an eviction.",
     )
     continues: bool | None = Field(
         None,
         alias="Continues",
-        description="The requested attempt starts with the newest results on its node, if there are any. Since 0.6.",
+        description="The requested attempt starts with the newest results on its node, if there are any.",
     )
     pins: Pins | None = Field(
         None,
@@ -251,53 +246,6 @@ class PartRequest(PartHeader):
         return instances
 
 
-class CommitRequest(PartHeader):
-    """The part of an ensemble that a site has bid for, and the node for each ensemble node."""
-
-    nonce: int = Field(alias="Nonce", ge=0, lt=2**63, description="Nonce of the bid request.")
-    nodes: dict[str, Annotated[str, Field(max_length=160)]] = Field(
-        alias="Nodes", min_length=1, description="The peer id for each ensemble node."
-    )
-    ensemble: dict[str, Any] = Field(alias="Ensemble", description="The part of the ensemble, as V1.")
-    attempts: dict[str, Annotated[int, Field(ge=0, le=ATTEMPTS_MAX)]] = Field(
-        default_factory=dict,
-        alias="Attempts",
-        max_length=10_000,
-        description="Number of earlier attempts of each allocation on other nodes; new attempts continue the count.",
-    )
-
-
-class GivenPort(Message):
-    """A public port of an allocation, and its host."""
-
-    public: int
-    private: int = 0
-    protocol: str = "tcp"
-    address: str | None = None
-    host: str = ""
-
-
-class CommitResponse(Message):
-    """The ports of each allocation, their host, and the time at which the commit expires."""
-
-    ports: dict[str, list[GivenPort]] = Field(alias="Ports")
-    host: str = Field("", alias="Host")
-    until: str = Field("", alias="Until", description="End of the commit; RFC 3339.")
-
-
-class AllocateRequest(OfEpoch):
-    """The committed job to start, with further environment variables and its lease."""
-
-    environment: Addresses = Field(default_factory=dict, alias="Environment", max_length=10_000)
-    lease_s: float = Field(
-        0.0,
-        alias="LeaseSeconds",
-        ge=0,
-        le=LEASE_MAX_S,
-        description="The part ends after this time without its orchestrator; 0: only after hours.",
-    )
-
-
 class EdgeRequest(Message):
     """An edge of an ensemble between this site and another one, to be measured."""
 
@@ -339,12 +287,8 @@ class JobState(Message):
     lease_over: bool = Field(
         False, alias="LeaseOver", description="The part ended because its lease ran out."
     )
-    generation: int | None = Field(
-        None,
-        alias="Generation",
-        ge=0,
-        lt=2**62,
-        description="The generation of the wanted part; none if the part was committed whole.",
+    generation: int = Field(
+        alias="Generation", ge=0, lt=2**62, description="The generation of the wanted part."
     )
     allocations: list[Shaped[InstanceDocument]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX

@@ -16,7 +16,7 @@ from capabilities.services import get_did_suffix, is_root
 from capabilities.token.rules.access_check import AccessCheckResult
 from deployments.models import Allocation, Part
 from deployments.rules import states
-from deployments.rules.paths import COMMIT, PART
+from deployments.rules.paths import PART
 from deployments.selectors import allocations_visible_to
 from node.cap import site_access
 from node.peers.selectors.names import SiteNames
@@ -78,10 +78,8 @@ def _annotate_rights(summaries: Iterable[JobSummary]) -> None:
 
 
 def check_commit_right(site: str) -> AccessCheckResult:
-    """Say whether another site may have work committed here, with the messages of this release or an earlier one."""
-    sent = site_access.list_known_delegations(site)
-    decision = site_access.evaluate_site_access(site, PART, sent)
-    return decision if decision.allowed else site_access.evaluate_site_access(site, COMMIT, sent)
+    """Say whether another site may have work committed here."""
+    return site_access.evaluate_site_access(site, PART, site_access.list_known_delegations(site))
 
 
 def _load_right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:

@@ -9,13 +9,10 @@ from typing import Any, Final, Literal, get_args
 
 from capabilities.rules.refusal import Refusal
 
-# The first release that lets other sites work on files.
-BROWSE_SINCE: Final = "0.2.0"
 FileWork = Literal["look", "read", "pack", "unpack", "delete", "folder"]
 # The work for an SSH connection, which is done as the container's user.
 SshWork = Literal["sftp", "agent"]
 FOR_SSH: Final = frozenset(get_args(SshWork))
-SSH_SINCE: Final = "0.4.0"
 Act = Literal["", FileWork, SshWork]
 # The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
 CopyWork = Literal["send", "receive"]
@@ -23,7 +20,6 @@ COPYING: Final = frozenset(get_args(CopyWork))
 # The work at the volume's end of `volumes sync`, which a person's computer leads. Its path is a folder of the volume.
 SyncWork = Literal["upload", "download"]
 SYNCING: Final = frozenset(get_args(SyncWork))
-SYNC_SINCE: Final = "0.4.0"
 SEED: Final = "/seed"
 # The work that keeps the files of an allocation as they are, until its input ends.
 Pausing = Literal["pause"]

@@ -7,13 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
 
-from capabilities.rules.product import DMS
-from deployments.spec.ensemble.model import FREE_DISK_SINCE
 from node.machine.rules.quantities import format_byte_size
-
-FIXED_DISK_HINT: Final = f"reserve enough ({DMS} run --disk SIZE), or run it on another site"
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,11 +150,3 @@ def describe_exhausted_pool(use: DiskUse, pool: DiskPool) -> str:
     if use.copy_bytes:
         text += f", and copies of its results need {format_byte_size(use.copy_bytes)} more"
     return text
-
-
-def describe_fixed_disk(site_name: str, size_bytes: int) -> str:
-    """Return what a job loses on a site that does not know the disk limit `free`."""
-    return (
-        f"{site_name} runs a release before {FREE_DISK_SINCE}: "
-        f"the job cannot use free disk there, and ends if it writes more than {format_byte_size(size_bytes)}"
-    )

@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 PART: Final = "/dms/deployment/part"
-# The steps of a whole part.
-COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
 
 
 def build_ensemble_path(ensemble_id: str) -> str:

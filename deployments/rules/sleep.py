@@ -13,7 +13,6 @@ from capabilities.rules.statements import Statement
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
 from deployments.statements.submission import PublicPortDoesNotWake, SleepDefaultApplied
 
-SLEEP_SINCE: Final = "0.4.0"
 # The owner is told when this part of the time is left before the first sleep.
 NOTICE_FRACTION: Final = 0.2
 # The site does not see who uses a public port. So there all counts but the bytes of a health check and of ARP.

@@ -90,7 +90,6 @@ class PartState(StrEnum):
     COMMITTED = "committed"
     ALLOCATING = "allocating"
     ALLOCATED = "allocated"
-    REFUSED = "refused"
     REVERTING = "reverting"
     ENDED = "ended"
 

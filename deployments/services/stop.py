@@ -44,7 +44,7 @@ def request_deployment_stop(
     if clear_pause_marks([deployment]):
         requested = 1
         # A provider prunes no job that it takes for paused.
-        sites = list(deployment.parts.filter(whole=False).values_list("site", flat=True))
+        sites = list(deployment.parts.values_list("site", flat=True))
         push_desired_to_parts(deployment, sites, Desired.STOP, timezone.now())
     if requested:
         record_timeline_event(deployment, EventKind.SHUTDOWN, reason, actor=actor)

@@ -5,9 +5,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from capabilities.rules.statements import Statement, statement
-from deployments.lifecycle.allocation.rules.results import describe_older_provider
-from deployments.rules.free_disk import FIXED_DISK_HINT, describe_fixed_disk
-from deployments.rules.states import Resume
 from deployments.statements.absences import OwnMachineGivenUp
 
 
@@ -149,40 +146,3 @@ class MoveAfterReached(Statement):
     def describe(self) -> str:
         overdue = "its machine has been offline for longer than its move_after"
         return f"{overdue}, but it cannot move: {self.refusal}" if self.refusal else overdue
-
-
-@statement("site_discards_containers")
-class SiteDiscardsContainers(Statement):
-    """A site of an earlier release runs containers that should keep their files."""
-
-    site: str
-    needed_release: str
-    services: tuple[str, ...]
-
-    def describe(self) -> str:
-        return (
-            f"{self.site} runs a release before {self.needed_release}: "
-            f"a restart of {', '.join(self.services)} loses all files that are not in a named volume"
-        )
-
-
-@statement("site_limits_disk")
-class SiteLimitsDisk(Statement):
-    """A site of an earlier release limits a job to the disk that it reserves."""
-
-    site: str
-    size_bytes: int
-
-    def describe(self) -> str:
-        return f"{describe_fixed_disk(self.site, self.size_bytes)}; {FIXED_DISK_HINT}"
-
-
-@statement("site_discards_results")
-class SiteDiscardsResults(Statement):
-    """A site of an earlier release runs a job that should keep its results."""
-
-    site: str
-    resume: Resume | None
-
-    def describe(self) -> str:
-        return describe_older_provider(self.site, self.resume)

@@ -30,7 +30,6 @@ from deployments.lifecycle.version.hours import schedule_running_hours
 from deployments.lifecycle.version.services import create_version
 from deployments.messages import After
 from deployments.models import Deployment
-from deployments.placement.bids.rules.request import PARTS_SINCE
 from deployments.placement.bids.services.bidding import compute_demand
 from deployments.placement.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.placement.consent.rules import Machines
@@ -66,7 +65,7 @@ from deployments.submission.submitted_file import (
 )
 from node.actors.idempotency import record_affected_work
 from node.machine.rules.succession import Predecessors
-from node.models import Node, Peer
+from node.models import Node
 from node.wake import enqueue_on_commit
 
 
@@ -273,8 +272,7 @@ def _can_all_share_network() -> bool:
     """Return whether all machines can share a private network, as far as is known before their bids."""
     nodes = Node.known.filter(Q(site="") | ~Q(router_engine=""), lost_at=None, left_at=None)
     engines = nodes.values_list("router_engine", flat=True)
-    peers = Peer.objects.filter(blocked_at=None).only("version")
-    return can_share_network(list(engines)) and all(peer.has_min_release(PARTS_SINCE) for peer in peers)
+    return can_share_network(list(engines))
 
 
 def resolve_queue_timeout_s(requested: float | None) -> float:

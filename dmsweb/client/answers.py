@@ -1,7 +1,6 @@
 """The types of the site's answers. Only mypy sees them: `manage.py answers` writes them into `answers.pyi`.
 
-Use them in annotations, as in `answer: answers.PlanResponse`. They are the answers of this release, so a member that
-sites of earlier releases lack still needs `.get`.
+Use them in annotations, as in `answer: answers.PlanResponse`.
 """
 
 

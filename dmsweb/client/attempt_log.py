@@ -18,8 +18,7 @@ from dmsweb.client.log_position import LogPosition
 from dmsweb.client.retry import is_response_lost
 from dmsweb.client.session import SiteSession
 
-# A followed log sends a heartbeat every `frames.HEARTBEAT_S`. Sites before release 0.6 send none, so a quiet log of
-# theirs is opened again after this time.
+# A followed log sends a heartbeat every `frames.HEARTBEAT_S`. A log that is silent for this time is opened again.
 SILENCE_MAX_S = 40.0
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
 LOG_BROKEN = "log_broken"

@@ -25,11 +25,6 @@ class SiteRefusal(Refusal):
         super().__init__(code, detail, status=status, hint=str(document.get("hint", "")))
         self.document = dict(document)
 
-    def rejects_unknown_field(self, name: str) -> bool:
-        """Return whether the site does not know this field of the request, as an earlier release may not."""
-        errors = self.document.get("errors", ())
-        return any(error.get("check") == "extra_forbidden" and error.get("path") == name for error in errors)
-
     def to_problem(self) -> dict[str, Any]:
         """Return the site's document, with the standard members that it lacks."""
         return super().to_problem() | self.document

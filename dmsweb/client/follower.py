@@ -322,7 +322,6 @@ class DeploymentFollower:
             raise _FollowerClosedError
         self._check_at = math.inf
         # The status is read first, so that the instances of a deployment that has ended are final.
-        # Sites before release 0.5 ignore `fields`.
         deployment: DeploymentSummary = self._session.get(
             f"/deployments/{self._id}/", fields=",".join(DeploymentSummary.__annotations__)
         )

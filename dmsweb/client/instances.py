@@ -19,7 +19,7 @@ def format_full_name(row: answers.Allocation) -> str:
 
 
 def build_log_path(row: answers.Allocation) -> str:
-    """Return the address of an instance's log. Earlier releases have no instances."""
+    """Return the address of an instance's log."""
     return f"/allocations/{row.get('instance') or row['id']}/logs/"
 
 
@@ -55,7 +55,7 @@ def filter_instances_by_name(
 
 
 def format_deployment_state(deployment: answers.Deployment) -> str:
-    """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
+    """Return the word for the state of a deployment."""
     waits = bool(
         deployment.get("queue_place") or deployment.get("awaits") or deployment.get("waits_for_machine")
     )

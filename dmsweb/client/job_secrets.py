@@ -10,12 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from capabilities.rules.variables import drop_variables
 from deployments.spec.formats.compose_names import DOTENV
 from dmsweb.client.env_files import EnvFileError, read_env_file
-from dmsweb.client.errors import InvalidArgument, SiteRefusal
+from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
 from node.machine.rules.executors import get_abilities
@@ -77,12 +75,4 @@ def _store_value(session: SiteSession, name: str, value: str) -> str:
     """Return the name under which the site has the value."""
     encoded = base64.b64encode(os.fsencode(value)).decode()
     request = {"Name": f"run.{name}", "SecretBase64": encoded, "Numbered": True}
-    try:
-        return session.call("/dms/node/deployment/secret/set", request)["Name"]
-    except SiteRefusal as refusal:
-        if not refusal.rejects_unknown_field("Numbered"):
-            raise
-        hint = (
-            f"upgrade the site, or use {DMS} secrets set {name}, and then pass -e '{name}=${{secret:{name}}}'"
-        )
-        raise Refusal(refusal.code, "--secret needs a site of release 0.7", hint=hint) from None
+    return session.call("/dms/node/deployment/secret/set", request)["Name"]

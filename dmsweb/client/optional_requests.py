@@ -11,7 +11,7 @@ from dmsweb.client.reporting import Reporter
 
 
 def is_missing_or_forbidden(refusal: Refusal) -> bool:
-    """Say whether the site does not have what was asked for, as an earlier release may not, or denies it the caller."""
+    """Say whether the site does not have what was asked for, or denies it the caller."""
     return refusal.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 
 

@@ -13,7 +13,6 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
 from deployments.access.open.rules import WAKING
 from dmsweb.client import answers
-from dmsweb.client.errors import SiteRefusal
 
 if TYPE_CHECKING:
     from dmsweb.client.reporting import Reporter
@@ -52,10 +51,6 @@ class SiteSession(ABC):
             try:
                 return self._invoke(path, payload or {}, timeout_s)
             except Refusal as refusal:
-                if isinstance(refusal, SiteRefusal) and refusal.rejects_unknown_field("On"):
-                    hint = "sites before release 0.5 take only a peer id, as `peer` in an ensemble"
-                    detail = "nothing was started: the site takes no machine's name in this request"
-                    raise Refusal(refusal.code, detail, status=refusal.status, hint=hint) from None
                 if refusal.code != WAKING:
                     raise
                 if refusal.detail != last_detail:

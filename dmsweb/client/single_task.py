@@ -10,9 +10,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
-from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE, LIMIT, OFFER
+from deployments.spec.ensemble.model import FREE, LIMIT, OFFER
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
@@ -27,7 +26,6 @@ from dmsweb.client.env_files import EnvFileError, read_env_file
 from dmsweb.client.files.repository import RepositoryUpload
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import upload_or_fetch_folder
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
 from node.machine.rules.executors import get_abilities
 
@@ -276,25 +274,6 @@ def render_valid_ensemble(task: SingleTask) -> str:
     text = dump_escaped_ensemble(task.build_ensemble())
     parse_ensemble(text).require_ensemble()
     return text
-
-
-def fetch_site_release(session: SiteSession) -> str:
-    """Return the site's release; empty if it does not say."""
-    with suppress_missing_or_forbidden():
-        return str(session.get("/me/").get("release", ""))
-    return ""
-
-
-def allow_free_disk(session: SiteSession, task: SingleTask, release: str) -> SingleTask:
-    """Return a task for which no disk size was given. It may use the free disk, unless its site is too old."""
-    if task.sleep_after:  # a service keeps its files, so it keeps a fixed limit
-        return task
-    if is_version_at_least(release, FREE_DISK_SINCE):
-        return replace(task, uses_free_disk=True)
-    session.output.log(
-        f"the site runs a release before {FREE_DISK_SINCE}, so the job may write only {DISK}; --disk gives it more"
-    )
-    return task
 
 
 def upload_task_folder(

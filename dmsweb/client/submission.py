@@ -16,12 +16,12 @@ PRICE: Final = "/dms/node/deployment/price"
 
 
 def build_machines_field(*, own: bool) -> dict[str, str]:
-    """Return the member of a request for `--own-machines`. Sites of earlier releases refuse it, and so run nothing."""
+    """Return the member of a request for `--own-machines`."""
     return {"Machines": "own"} if own else {}
 
 
 def build_on_field(on: str) -> dict[str, str]:
-    """Return the field of a request for `--on`. Sites before release 0.5 refuse it, and so run nothing."""
+    """Return the field of a request for `--on`."""
     return {"On": on} if on else {}
 
 
@@ -41,7 +41,7 @@ class DeploymentOptions:
     replace: bool = False
 
     def build_request(self) -> dict[str, object]:
-        """Return the fields that are set. A site of an earlier release may not know the others."""
+        """Return the fields that are set."""
         fields = {
             "Name": self.name or None,
             "DeadlineSeconds": self.deadline_s,
@@ -73,7 +73,7 @@ class Submitter:
             return
         request = {"Ensemble": ensemble, **build_machines_field(own=own), **build_on_field(on)}
         reason = None
-        # Sites of earlier releases do not know the question, and some tokens may only deploy.
+        # Some tokens may only deploy.
         with suppress_missing_or_forbidden():
             reason = self.session.call(PRICE, request).get("Ask")
         if reason:

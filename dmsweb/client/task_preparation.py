@@ -10,12 +10,10 @@ from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
-from dmsweb.client.script.script_run import ScriptRun, require_script_support
+from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
     SingleTask,
-    allow_free_disk,
-    fetch_site_release,
     render_valid_ensemble,
     upload_task_folder,
 )
@@ -80,12 +78,10 @@ def prepare_task(
         upload = prepare_upload(
             session, inputs.folder, script.complete_upload_options(options) if script else options
         )
-    release = fetch_site_release(session) if script or not disk else ""
     if script and isinstance(upload, SelectedUpload):
-        require_script_support(release)
         task = replace(task, metadata=script.describe_commit(upload))
-    if not disk:
-        task = allow_free_disk(session, task, release)
+    if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
+        task = replace(task, uses_free_disk=True)
     task = add_secrets(session, task, inputs.secret_values)
     ensemble = render_valid_ensemble(task)
     check_price(ensemble)

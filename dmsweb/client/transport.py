@@ -289,13 +289,9 @@ class Transport:
     def log(self, path: str, *, silence_max_s: float | None = None, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log: its text, and notices about it. Raises Refusal if the log breaks off early.
 
-        It counts as broken off after `silence_max_s` without a byte. A site of an earlier release sends notices as part
-        of the text.
+        It counts as broken off after `silence_max_s` without a byte.
         """
         with self._open_stream(path, params | {"frames": "1"}, silence_max_s) as response:
-            if not response.headers.get("Content-Type", "").startswith(frames.CONTENT_TYPE):
-                yield from ((frames.TEXT, chunk) for chunk in _iter_chunks(response))
-                return
             for kind, payload in frames.decode_log_frames(_iter_chunks(response)):
                 if kind == frames.END:
                     return

@@ -158,10 +158,10 @@ def fetch_allocations(session: SiteSession, deployment_id: str) -> list[answers.
 
 
 def is_instance_up(row: answers.Allocation) -> bool:
-    """Return whether a service is up or has ended. Release 0.1 does not send `up_at`; there, running counts as up."""
+    """Return whether a service is up or has ended."""
     if row.get("restart_why"):  # its facts may still be those of the attempt before
         return False
-    return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at", True) is not None)
+    return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at") is not None)
 
 
 def _has_failed_too_often(row: answers.Allocation) -> bool:

@@ -27,7 +27,7 @@ POLL_S = 0.2
 
 
 def join_all(sites: tuple[MachineLayout, ...], pool: Executor) -> None:
-    """Make all sites peers of each other."""
+    """Make all sites peers of each other. Of each pair, the first one invites."""
     list(pool.map(lambda both: join(*both), combinations(sites, 2)))
 
 

@@ -10,7 +10,6 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import is_version_at_least
 from capabilities.statement_columns import StatedEvent
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
 from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
@@ -207,13 +206,6 @@ class Peer(Recorded):
         if self.endpoint_key:
             return order_with_endpoint(self.addresses, EndpointAddress(self.endpoint_key))[0]
         return next(iter(self.addresses), "")
-
-    def has_min_release(self, release: str) -> bool:
-        """Return whether the site runs `release` or a later one; false before its first hello.
-
-        A site refuses requests with unknown fields, so check this before sending a field that `release` introduced.
-        """
-        return is_version_at_least(self.version, release)
 
     @property
     def release_refusal(self) -> Refusal | None:

@@ -10,8 +10,6 @@ import hashlib
 import re
 from typing import Final
 
-# The first release that takes a person's key with a commit, and that lists, shows and deletes a site's volumes.
-PEOPLE_SINCE: Final = "0.3.0"
 # The task that tells one such site which volumes to delete, and asks it for the others.
 COMPARE: Final = "workers.tasks.volumes.compare"
 KEY_LENGTH: Final = 16

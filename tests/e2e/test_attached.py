@@ -15,14 +15,11 @@ import pytest
 
 from capabilities.rules.product import DMS
 from dmsweb.client import Client
-from dmsweb.testbed import release
 from tests.support.flaky_link import run_flaky_link
-from tests.support.live.earlier_release import run_release
 from tests.support.live.operations import IMAGE
-from tests.support.releases import V0_5, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 
 # Counts until /tmp/go exists, and leaves its last number as the result.
 COUNTER = "n=0; until [ -e /tmp/go ]; do n=$((n + 1)); echo $n; sleep 0.05; done; echo $n > /tmp/last"
@@ -115,13 +112,3 @@ def test_followed_log_outlasts_a_restart_of_the_site(site: Site) -> None:
         numbers += read_numbers(follower)
         assert follower.wait(60) == 0
     assert numbers == [int(line) for line in site.cli("logs", key).stdout.split()]
-
-
-@pytest.mark.timeout(900)
-def test_run_stays_attached_to_a_site_of_release_0_5(tmp_path: Path) -> None:
-    require("docker")
-    release.unpack(str(get_release_source(V0_5)), source := tmp_path / "release")
-    with running_site(start=False) as earlier:
-        run_release(earlier, source, "up", "--detach", "--port", "0")
-        run_release(earlier, source, "onboard")
-        check_run_over_flaky_link(earlier, tmp_path)

@@ -12,17 +12,14 @@ import docker
 import pytest
 
 from dmsweb.launch.doctor.containers import resolve_engine_socket
-from dmsweb.testbed import release
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import get_traits
 from tests.support.gpus.machines import GAME, GAMING_PC
 from tests.support.gpus.simulation import Simulation
 from tests.support.live.earlier_release import run_release
 from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deployment, lend_machine
-from tests.support.releases import V0_4, get_release_source
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
-from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("gpus"), pytest.mark.timeout(600)]
 LIST_CARDS = "ls /dev | grep -E 'nvidia[0-9]|dxg'"
@@ -188,27 +185,6 @@ def test_doctor_tests_each_free_card(lender, simulation):
 def test_both_sites_agree_on_the_statement(lender, borrower):
     run_script(borrower, "sleep 2", "--gpu", "2", "--name", "pair")
     compare_statements(lender, borrower)
-
-
-@pytest.mark.skipif(not USES_CDI, reason="release 0.4 finds simulated cards only by CDI: --engine docker-28")
-def test_sites_of_0_4_and_0_5_run_gpu_work_for_each_other(lender, simulation, tmp_path):
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
-    with running_site(simulation.environment, start=False) as older:
-        run_release(older, source, "up", "--detach", "--port", "0")
-        run_release(older, source, "join", lender.json("invite", "--pool")["Link"], "--yes")
-        assert "RTX 4090" in run_release(older, source, "machines")
-        assert (
-            run_release(older, source, "run", "--yes", "--gpu", "1", IMAGE, "sh", "-c", LIST_CARDS)
-            == "nvidia0\n"
-        )
-
-        run_release(older, source, "onboard", "--gpus", "1")
-        lender.cli("machines", "onboard", "--no-gpu")
-        try:
-            assert run_script(lender, LIST_CARDS, "--gpu", "4090").stdout == "nvidia1\n"
-            assert "needs release 0.5.0" in run_script(lender, "true", "--gpu", "24GB", check=False).stderr
-        finally:
-            lender.cli("machines", "onboard", "--gpus", "all")
 
 
 @pytest.mark.gpu

@@ -15,17 +15,13 @@ import psutil
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.testbed import release
 from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support.apps.science import PYTORCH
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
-from tests.support.live.earlier_release import run_release
 from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deployment, lend_machine
-from tests.support.releases import V0_4, get_release_source
 from tests.support.require import require
 from tests.support.services import wait_for
-from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("overnight"), pytest.mark.timeout(1500)]
 SMALL = ("--yes", "--cpu", "0.1")
@@ -206,39 +202,3 @@ def test_task_continues_elsewhere_with_its_volume_and_a_workspace_waits(sites, w
     lender.cli("lending", "resume")
     wait_for_starts(borrower, "lab", 2)
     borrower.cli("delete", "lab", "--stop")
-
-
-def test_both_roles_work_against_release_0_4(tmp_path):
-    require("docker")
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
-    with running_site() as newer, running_site(start=False) as older:
-        run_release(older, source, "up", "--detach", "--port", "0")
-        run_release(older, source, "join", newer.json("invite", "--pool")["Link"], "--yes")
-        task = ("run", *SMALL, "-d", "--results", "/out")
-
-        newer.cli("machines", "onboard", "--interruptible")
-        run_release(older, source, *task, "--name", "theirs", IMAGE, "sh", "-c", COUNT_STARTS)
-        wait_for_starts(older, "theirs", 1)
-        newer.cli("lending", "pause", "--now")
-        wait_until(
-            lambda: "has taken it back" in str(older.read("/deployments/theirs/")["reasons"]), "the reason"
-        )
-        newer.cli("lending", "resume")
-        wait_for_starts(older, "theirs", 1)
-        run_release(older, source, "stop", "theirs", "--wait")
-
-        newer.cli("machines", "drain")
-        assert "lends" not in newer.cli("lending").stdout
-        run_release(older, source, "onboard")
-        newer.cli(
-            *task, "--name", "ours", "--fresh-results", "--stop-timeout", "5", IMAGE, "sh", "-c", COUNT_STARTS
-        )
-        wait_for_starts(newer, "ours", 1)
-        port = str(newer.document["port"])
-        assert "for up to 3 h: ours" in newer.cli("site", "down").stdout
-        newer.up("--port", port)
-        with freeze(older):
-            wait_for_reason(newer, "ours", "unreachable since")
-            given_up = newer.cli("stop", "ours", "--wait", check=False)
-            assert given_up.returncode == 4 and "may still run" in given_up.stderr
-        wait_until(lambda: find_deployment(newer, "ours")["outcome"] == "stopped", "the confirmed stop")

@@ -27,11 +27,8 @@ from dmsweb.client import (
     WaitTimeout,
 )
 from dmsweb.client.transport import Transport
-from dmsweb.testbed import release
-from tests.support.live.earlier_release import run_release
-from tests.support.releases import V0_4, get_release_source
-from tests.support.require import ROOT, require
-from tests.support.site import Site, running_site
+from tests.support.require import ROOT
+from tests.support.site import Site
 
 IMAGE = "dms.local/base:1"
 SMALL = RunOptions(cpu=0.1, ram="32MiB", disk="16MiB", stop_timeout=0, queue=True)
@@ -250,26 +247,3 @@ def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site)
         site.cli("exec", job.id, "--", "touch", "/tmp/go", check=False)
         assert [wait.result().state for wait in waits] == ["Finished"] * 2
         assert rest.result() == ["2", "3", "4", "5", "6"]
-
-
-@pytest.mark.timeout(900)
-def test_client_works_with_a_site_of_release_0_4(tmp_path: Path) -> None:
-    require("docker")
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
-    (project := tmp_path / "project").mkdir()
-    (project / "train.sh").write_text("cat /v/rows | tee out")
-    (project / "rows").write_text("42\n")
-    with running_site(start=False) as earlier:
-        run_release(earlier, source, "up", "--detach", "--port", "0")
-        run_release(earlier, source, "onboard")
-        with Client(earlier.url, earlier.token) as client:
-            client.sync_to_volume(project, "data")
-            job = client.run(IMAGE, "sh train.sh", upload=project, volumes="data:/v", results="out", **SMALL)
-            assert list(job.logs(follow=True)) == ["42"]
-            assert [path.read_text() for path in job.wait(TIMEOUT_S).download(into=tmp_path)] == ["42\n"]
-            assert (job.state, job.machines) == ("Finished", [client.machines()[0].name])
-            assert (
-                client.run(IMAGE, "true", array=range(1), **SMALL).wait(TIMEOUT_S).tasks()[0].state == "Done"
-            )
-            with pytest.raises(Refusal, match="nothing was started"):
-                client.run(IMAGE, "true", on=job.machines[0])

@@ -58,13 +58,13 @@ def test_revocation_reports_access_that_remains_through_a_third_site(idle: Bed, 
         for token in one.json("cap", "list")["items"]:
             if token["subject"] == two.did and "/dms/deployment" in token["capabilities"]:
                 said = one.cli("cap", "revoke", str(token["id"])).stdout
-        assert check_capability(one, two, "/dms/deployment/commit") == 0
+        assert check_capability(one, two, "/dms/deployment/part") == 0
         assert plan_deployment(two, pinned)["placeable"]
         assert "which counts here" in said
         assert "keeps its access to it" in said
         (command,) = set(re.findall(r"to close: \./dms (.*)", said))
         one.cli(*command.split())
-        assert check_capability(one, two, "/dms/deployment/commit") == 1
+        assert check_capability(one, two, "/dms/deployment/part") == 1
         assert not plan_deployment(two, pinned)["placeable"]
         wait_for(lambda: get_status(one, job) == "Failed", what="the end of its job", timeout_s=60)
         wait_for(lambda: get_status(two, job) == "Failed", what="that its orchestrator knows", timeout_s=120)

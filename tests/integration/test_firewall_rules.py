@@ -14,7 +14,6 @@ import pytest
 
 from tests.support.multisite.deployments import WEB, deploy, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
-from tests.support.releases import V0_2, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
@@ -33,10 +32,10 @@ type filter hook input priority 0; iif lo ip daddr != 127.0.0.0/8 tcp dport 6100
 
 
 @contextmanager
-def two_sites(*options: str) -> Iterator[Bed]:
+def two_sites() -> Iterator[Bed]:
     with (
         mock.patch.dict(os.environ, DMS_FIREWALL_RETRY_S="10"),
-        create_testbed("--nodes", "2", "--lans", *options) as found,
+        create_testbed("--nodes", "2", "--lans") as found,
         Namespace(f"{found.sites[1].netns}-lan").serving("printer", PORT),
         Namespace(found.plan.hub).serving("internet", PORT),
     ):
@@ -85,20 +84,6 @@ def doctor(site: BedSite) -> str:
 
 def firewall_becomes(site: BedSite, **wanted: Any) -> None:
     wait_for(lambda: wanted.items() <= site.ask(STATUS).items(), timeout_s=120, what=str(wanted))
-
-
-def test_guest_from_before_the_upgrade_is_reported_as_uncovered_until_restarted(tmp_path: Path) -> None:
-    with two_sites("--release", f"{get_release_source(V0_2)}:1") as older:
-        guest, host = older.sites
-        key = deploy(guest, write_ensemble(tmp_path, on(("web", host))))["id"]
-        older.upgrade(host)
-        firewall_becomes(host, State="holds", Uncovered=[key])
-        assert doctor(host) == f"it does not cover {key[:8]}"
-        assert reaches(guest, key, PRINTER)
-        guest.cli("stop", key, "--wait")
-        guest.cli("start", key, "--wait")
-        assert [reaches(guest, key, INTERNET), reaches(guest, key, PRINTER)] == [True, False]
-        firewall_becomes(host, Uncovered=[])
 
 
 def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Bed, tmp_path: Path) -> None:

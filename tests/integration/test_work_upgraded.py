@@ -103,14 +103,16 @@ def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_
             (here, deploy(here, write_ensemble(tmp_path, make_services(far=pin_to(there))))["id"])
             for here, there in ((one, two), (two, one))
         ]
-        for site in bed.sites:
+        # A site before 0.6 is refused, so nothing can be asked of it between the two upgrades.
+        for upgraded in ([one], [two]) if release == V0_6 else ([one, two],):
             before = [work.picture() for work in works]
-            bed.upgrade(site)
+            for site in upgraded:
+                bed.upgrade(site)
             assert [work.picture() for work in works] == before
             for work in works:
                 assert "far started" in work.here.cli("show", work.ended).stdout
                 work.use()
-            while short:  # while one site still runs the earlier release
+            while short:  # with 0.6, while one site still runs it
                 here, key = short.pop()
                 shut_down(here, key)
                 assert get_container_sites(bed, key) == {}

@@ -9,7 +9,7 @@ from tests.e2e.walk.steps import STEPS
 # The paths begin below /dms.
 LEFT_OUT = {
     "Sites and nodes call it among themselves, for the steps of the walk.": """
-        deployment/allocate deployment/commit deployment/contract deployment/part deployment/revert deployment/statement
+        deployment/contract deployment/part deployment/statement
         deployment/volume/delete deployment/volume/files deployment/volume/keep deployment/volume/receive
         ensemble/{id}/allocation/exec ensemble/{id}/allocation/open ensemble/{id}/allocation/restart
         ensemble/{id}/allocation/shutdown ensemble/{id}/allocation/start ensemble/{id}/secrets

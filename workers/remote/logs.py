@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
@@ -107,9 +107,6 @@ def read_remote_log(
         try:
             part = fetch_remote_log_part(allocation, query, cursor)
         except Refusal as refusal:
-            if query.omit_redraws and refusal.code == "invalid_request":
-                query = replace(query, omit_redraws=False)  # releases before 0.6 refuse the field
-                continue
             waits = isinstance(refusal, Unreachable) or refusal.code in TRANSIENT_CODES
             if not begun:
                 raise

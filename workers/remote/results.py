@@ -45,7 +45,7 @@ from workers.storage.site import attempts
 from workers.storage.site.access import require_storage_marker, run_storage_operations
 from workers.streams.log.storage import RESULTS, RESULTS_OVER_MARKER, get_attempt_folder, is_attempt_outdated
 from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
-from workers.streams.site_download import STREAM_SINCE, read_download, request_download_ticket
+from workers.streams.site_download import read_download, request_download_ticket
 from workers.streams.stream_requests import Results, ResultsVersion
 
 logger = logging.getLogger(__name__)
@@ -85,7 +85,7 @@ class SiteResultsSource:
         self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
         self._behavior = build_allocation_path(allocation.deployment_id, "results")
-        self._base_request = build_instance_reference(allocation, part or Part(epoch=0, whole=True)).wire()
+        self._base_request = build_instance_reference(allocation, part or Part(epoch=0)).wire()
 
     def fetch_info(self) -> ArchiveInfo:
         """Ask what there is."""
@@ -109,7 +109,7 @@ class SiteResultsSource:
         """Yield the parts in their order."""
         messages = self._read_in_messages(info, offset)
         fits_one_message = info.size - offset <= BUNDLE_CHUNK_BYTES
-        if fits_one_message or self._peer is None or not self._peer.has_min_release(STREAM_SINCE):
+        if fits_one_message or self._peer is None:
             return messages
         request = {**self._base_request, "Offset": offset, "Bytes": 0}
         response = request_download_ticket(self._peer, self._behavior, request)

@@ -21,10 +21,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Allocation
 from deployments.remote.services.routing import RoutedResponse, route_to_allocation, route_to_site
-from deployments.rules.browsing import BROWSE_SINCE, COPYING, FOR_SSH, SSH_SINCE, SYNC_SINCE, SYNCING
+from deployments.rules.browsing import COPYING
 from deployments.storage.volume.remote.messages import FILES
-from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
-from node.models import Peer, Volume
+from node.models import Volume
 from node.workers.stopping import shut_down_socket_on_stop
 from workers.streams.channel import ChannelBrokenError, ChannelClosedError
 from workers.streams.node import open_node_stream
@@ -104,25 +103,10 @@ def _request_allocation_ticket(allocation: Allocation, command: ExecCommand) -> 
     } | ({"Attach": True} if command.attach else {})
     if command.files:
         request["Files"] = command.files
-        require_site_release(
-            allocation.node.site, SSH_SINCE if command.files in FOR_SSH else BROWSE_SINCE, "work on files"
-        )
     return route_to_allocation(allocation, "exec", request)
 
 
-def require_site_release(site: str, since: str, feature: str) -> None:
-    """Raise OpenFailedError if a site runs a release before `since`."""
-    peer = Peer.objects.filter(did=site).first()
-    if peer is not None and not peer.has_min_release(since):
-        text = f"{peer} runs release {peer.version or 'unknown'}, and this {feature} needs {since}"
-        raise OpenFailedError("older_release", text)
-
-
 def _request_volume_ticket(volume: Volume, command: ExecCommand) -> RoutedResponse:
-    if reason := explain_legacy_volume_site(volume.node):
-        raise OpenFailedError("older_release", reason)
-    if command.files in SYNCING:
-        require_site_release(volume.node.site, SYNC_SINCE, "work on files")
     request = {
         "Peer": volume.node.peer_id,
         "Name": volume.stored_as,

@@ -19,13 +19,12 @@ from workers.transport.sockets import SiteSocket
 
 logger = logging.getLogger(__name__)
 PATH: Final = "/ws/site/download/"
-STREAM_SINCE: Final = "0.5.0"
 # A message ends with the chunk that brings it to this size.
 MESSAGE_BYTES: Final = 1 << 20
 
 
 def request_download_ticket(peer: Peer, behavior: str, request: Mapping[str, object]) -> RoutedResponse:
-    """Ask a site of release STREAM_SINCE or later for a stream. Raise Refusal if it refuses, or does not answer."""
+    """Ask a site for a stream. Raise Refusal if it refuses, or does not answer."""
     return route_to_site(peer.did, behavior, {**request, "Stream": True}, timeout_s=NUMBERS.files_answer_s)
 
 

@@ -28,7 +28,6 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
 from node.peers.services.sending import build_peer_destination, invoke_peer
-from node.volume.person_keys import PEOPLE_SINCE
 from node.wake import NETWORK_QUEUE
 from node.workers.stopping import Interrupted
 from workers.remote.bids import collect_remote_bids
@@ -111,14 +110,14 @@ def _send_next_message(part: Part) -> bool | None:
     try:
         if peer is None:
             raise Unreachable("address", f"this site no longer knows {part.site}")
-        if part.state not in part_responses.ENDING:
+        if part.state not in parts.ENDING:
             # Grant this first, because the site reports as soon as it has committed. The grant may also have expired
             # during a long interruption.
             grant_ensemble_access(part.site, part.deployment_id)
         if message.commits:
             # A volume that its owner has deleted must not come back with its files.
             for volume in list_remote_volumes_to_delete(peer):
-                if volume.owner_id == part.deployment.owner_id and peer.has_min_release(PEOPLE_SINCE):
+                if volume.owner_id == part.deployment.owner_id:
                     delete_remote_volume(peer, volume)
         # Try only once, because the row says when to try again.
         response = invoke_peer(

@@ -13,7 +13,7 @@ from deployments.storage.volume.remote.messages import LIST
 from deployments.storage.volume.unnamed import delete_abandoned_volumes
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
-from node.volume.person_keys import COMPARE, PEOPLE_SINCE
+from node.volume.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE
 from workers.remote.volumes import (
     delete_remote_volume,
@@ -77,7 +77,7 @@ def _send_comparisons(peers: QuerySet[Peer]) -> None:
 
 
 def _filter_eligible_peers(peers: QuerySet[Peer]) -> list[Peer]:
-    able = [peer for peer in peers.filter(blocked_at=None) if peer.has_min_release(PEOPLE_SINCE)]
+    able = list(peers.filter(blocked_at=None))
     if able and not has_portable_delegation(LIST, time.time_ns()):
         allowed = list_sites_allowing(LIST, time.time_ns())
         able = [peer for peer in able if peer.did in allowed]

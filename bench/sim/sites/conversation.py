@@ -6,7 +6,7 @@ import math
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from bench.sim.sites.provider import EXPIRED, NOT_FOUND, NOT_KEPT, Heard, Report, Request, accept
+from bench.sim.sites.provider import NOT_FOUND, NOT_KEPT, Heard, Report, Request, accept
 from bench.sim.sites.world import BEGIN, Alarm, Site, seconds
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.subjects import Instance, PartFacts
@@ -65,12 +65,12 @@ class Conversation:
     def _lease(self) -> PartLease:
         live = (instance for instance in self._instances() if instance.live and instance.leased)
         leased = [LeasedInstance(instance.redeploy, instance.desired in STARTED) for instance in live]
-        return PartLease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
+        return PartLease(leased, self.part.heard_at, NUMBERS.job_lease_s)
 
     def _tell(self) -> None:
         part, home = self.part, self.deployment.site
         behind = part.observed_generation < part.generation
-        over = part.state is PartState.REFUSED or (part.state is PartState.ENDED and not behind)
+        over = part.state is PartState.ENDED and not behind
         if self.asking or over or not home.up:
             return
         if self._next_at > self._world.loop.now:
@@ -103,30 +103,23 @@ class Conversation:
             home,
             self.site,
             lambda: accept(self._world, self.site, asked, home, self._hear),
-            lambda answer: self._answered(asked, part.state, answer),
+            lambda answer: self._answered(asked, answer),
         )
 
     def _wishes(self) -> tuple[Instance, ...]:
-        wishes = []
-        for instance in (instance for instance in self._instances() if not instance.retired):
-            desired = choose_desired_to_send(instance.desired, instance.status)
-            if self.site.whole and desired is Desired.STANDBY:
-                desired = Desired.HOLD
-            if not self.site.whole or instance.round == self.epoch:
-                wishes.append(replace(instance, desired=desired))
-        return tuple(wishes)
+        return tuple(
+            replace(instance, desired=choose_desired_to_send(instance.desired, instance.status))
+            for instance in self._instances()
+            if not instance.retired
+        )
 
-    def _answered(self, asked: Request, state: PartState, answer: Report | str | None) -> None:
+    def _answered(self, asked: Request, answer: Report | str | None) -> None:
         self.asking, self._next_at = False, 0.0
         same = self.part.generation == asked.generation
         held = {wish.key for wish in asked.wishes or () if wish.desired is Desired.HOLD}
         if isinstance(answer, Report):
-            if self.site.whole and asked.wishes is not None:
-                reached = derive_confirmed_part_state(state) if self.part.state is state else self.part.state
-                self.store(observed_generation=asked.generation, state=reached)
-                self.deployment.wake()
             self._take(answer)
-            if self.part.state in ENDING and same and answer.job.status in TERMINAL:
+            if self.part.state in ENDING and same and answer.status in TERMINAL:
                 self._ended()
             elif self.part.state is PartState.REVERTING and same:
                 self._later(1)
@@ -136,7 +129,7 @@ class Conversation:
             if asked.wishes is not None:
                 self._gone(self._instances())
             self._later(NUMBERS.part_poll_s)
-        elif answer in (NOT_KEPT, EXPIRED) and same:
+        elif answer == NOT_KEPT and same:
             self._not_kept(held, answer)
         else:
             tries = self.part.tries
@@ -153,7 +146,7 @@ class Conversation:
             if instance.key in held and instance.desired is Desired.HOLD
         )
         self.deployment.write_off(holding, Cause.REFUSED)
-        self.store(refusal=reason, state=PartState.REFUSED if reason == EXPIRED else self.part.state)
+        self.store(refusal=reason)
         self.refused_at = self._world.loop.now
         self._later(1)
         self.deployment.wake()
@@ -178,9 +171,8 @@ class Conversation:
     def _hear(self, report: Report) -> Heard:
         if report.epoch != self.epoch:
             return Heard(wanted=False)
-        if not (self.site.whole and self.part.state is PartState.WANTED):
-            self._take(report)
-        return Heard(self.part.state not in (*ENDING, PartState.REFUSED), self._lease().seconds)
+        self._take(report)
+        return Heard(self.part.state not in ENDING, self._lease().seconds)
 
     def _take(self, report: Report) -> None:
         if report.sequence > self._sequence:
@@ -209,7 +201,7 @@ class Conversation:
         ):
             if row.key in there:
                 self._take_instance(row, there[row.key], report)
-            elif report.generation is not None and row.generation <= report.generation:
+            elif row.generation <= report.generation:
                 absent.append(row)
         self._gone(absent)
 
@@ -224,13 +216,12 @@ class Conversation:
             status=row.status,
             attempt=row.attempt,
             reason=row.cause,
-            up_at=row.up_at,
             can_pause=row.can_pause and not row.leased,
         )
         reported = RemoteInstanceReport(
             name=instance.name,
             node=instance.node,
-            round=None if self.site.whole else instance.round,
+            round=instance.round,
             observed=ObservedState(
                 status=instance.status,
                 reason=instance.cause,
@@ -241,11 +232,11 @@ class Conversation:
                 up_at=instance.up_at,
                 early_ends=instance.early_ends,
             ),
-            given_back="given back" if (instance.retired or instance.paused) and not self.site.whole else "",
+            given_back="given back" if instance.retired or instance.paused else "",
             paused=instance.paused,
             interruption=instance.interruption,
         )
-        if (new := interpret_instance_report(known, reported, report.job, self._world.now)) is not None:
+        if (new := interpret_instance_report(known, reported, report.job)) is not None:
             self.deployment.change(
                 row.key,
                 status=AllocationStatus(new.status),

@@ -33,9 +33,9 @@ from deployments.engine.plan import (
     StopPredecessors,
     SwitchOver,
 )
-from deployments.engine.subjects import Instance, MoveFacts, PartFacts, Predecessor, UpdateFacts
+from deployments.engine.subjects import Instance, MoveFacts, PartFacts, UpdateFacts
 from deployments.remote.rules.leases import LOST_TIMEOUT
-from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
+from deployments.rules.states import AllocationStatus, Desired, UpdateState
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import COMPLETED
 from deployments.statements.requests import AskedForBy, ReplacedByDeployment
@@ -179,11 +179,6 @@ class Orchestrated(Deployment):
             facts = replace(facts, instances=tuple(noticed))
         return replace(facts, update=self.volume.observed(facts.update)) if facts.update else facts
 
-    def as_predecessor(self) -> Predecessor:
-        """Return what a successor knows of it."""
-        whole = any(part.whole and part.state is not PartState.ENDED for part in self.rows.parts.values())
-        return replace(super().as_predecessor(), whole=whole)
-
     def apply(self, plan: StepPlan) -> BiddingState:
         """Stop predecessors, ask for bids, and commit."""
         bidding: BiddingState = None
@@ -259,9 +254,7 @@ class Orchestrated(Deployment):
         return {
             name
             for name, part in self.rows.parts.items()
-            if self.conversations[name].refused_at > lately
-            or part.lost_at is not None
-            or (part.whole and part.state is not PartState.ENDED)
+            if self.conversations[name].refused_at > lately or part.lost_at is not None
         }
 
     def _unfit_for_standby(self, node: str) -> set[str]:
@@ -270,9 +263,7 @@ class Orchestrated(Deployment):
             for instance in self.rows.instances
             if instance.node == node and (instance.live or not instance.retired)
         )
-        return {instance.machine.name for instance in taken} | {
-            name for name, site in self.world.sites.items() if site.whole
-        }
+        return {instance.machine.name for instance in taken}
 
     def _commit(self, action: Commit) -> BiddingState:
         if paused := [self.rows.returning[name] for name in action.names if name in self.rows.returning]:
@@ -321,12 +312,8 @@ class Orchestrated(Deployment):
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""
         site, now = self.world.sites[name], self.world.now
-        part = self.rows.parts.get(name) or PartFacts(
-            site=name, name=name, whole=site.whole, heard_at=now, offline_limit_s=site.offline_limit_s
-        )
+        part = self.rows.parts.get(name) or PartFacts(site=name, name=name, heard_at=now)
         self.store(parts={**self.rows.parts, name: apply_desired_to_part(part, Desired.HOLD, now)})
         if name not in self.conversations:
             self.conversations[name] = Conversation(self, site)
-        if site.whole:
-            self.conversations[name].epoch = self.rows.round
         return self.rows.parts[name].generation

@@ -1,7 +1,4 @@
-"""A provider's job: it takes the wanted part, and reports.
-
-A site of an earlier release gets the same message here, where the product sends several. Its job is `whole`.
-"""
+"""A provider's job: it takes the wanted part, and reports."""
 
 from __future__ import annotations
 
@@ -33,7 +30,7 @@ from deployments.statements.requests import AskedForBy
 
 ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: RunBeside, Desired.STOP: Stop, Desired.RETIRE: Retire}
 # Refusals.
-PASSING, NOT_FOUND, NOT_KEPT, EXPIRED = "previous_epoch_ending", "not_found", "no_bid", "commit_expired"
+PASSING, NOT_FOUND, NOT_KEPT = "previous_epoch_ending", "not_found", "no_bid"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,11 +48,12 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The state of a job. A whole job knows no generation."""
+    """The state of a job."""
 
     epoch: int
     sequence: int
-    generation: int | None
+    generation: int
+    status: str
     job: JobReport
     instances: tuple[Instance, ...]
 
@@ -75,7 +73,7 @@ class Job(Deployment):
         self, world: World, site: Site, key: str, home: Site, hear: Callable[[Report], Heard]
     ) -> None:
         now = world.now
-        job = subjects.JobFacts(whole=site.whole, confirmed_at=now, offline_limit_s=site.offline_limit_s)
+        job = subjects.JobFacts(confirmed_at=now)
         times: dict[str, Any] = {"changed_at": now, "deadline_at": now}
         super().__init__(
             world, site, DeploymentFacts(id=key, version={}, job=job, status=Status.COMMITTING, **times)
@@ -124,8 +122,6 @@ class Job(Deployment):
     def _refusal(self, asked: Request) -> str:
         new, wishes = self._new(asked), asked.wishes or ()
         over = self.rows.desired is Desired.STOP or self.rows.ended
-        if self.terms.whole and not new and over and not any(instance.begun for instance in self._listed()):
-            return EXPIRED if any(wish.desired is Desired.RUN for wish in wishes) else ""
         resumes = any(wish.desired_attempt > wish.attempt and not wish.begun for wish in wishes)
         if (new or resumes) and over and not self.rows.ended:
             return PASSING
@@ -141,7 +137,7 @@ class Job(Deployment):
             for instance in new
         )
         self.store(version=asked.version, round=new[0].round)
-        self.predecessors = [known[key] for key in asked.predecessors if key in known and not self.site.whole]
+        self.predecessors = [known[key] for key in asked.predecessors if key in known]
         self._agree(committed_until=self.world.now + timedelta(seconds=NUMBERS.commit_lifetime_s))
 
     def _go_on(self) -> None:
@@ -165,7 +161,7 @@ class Job(Deployment):
                 instance.desired, instance.attempt, wish.desired, wish.desired_attempt
             ):
                 again.append(instance)
-            if wish and not self.terms.whole:
+            if wish:
                 self.change(instance.key, leased=wish.leased, spare=instance.spare and wish.spare)
         for desired in (desired for desired in reversed(DESIRED_ORDER) if desired in changes):
             self.do(ACTIONS[desired](AskedForBy("its site"), tuple(changes[desired])))
@@ -185,11 +181,9 @@ class Job(Deployment):
             if instance.begun and self.rows.desired is Desired.RUN:
                 self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
             return
-        let_go = self.terms.whole and self.rows.ended
-        if not let_go:
-            self._go_on()
-            self.do(SwitchOver(AskedForBy("its site"), (instance,)))
-        if let_go or not keeps_bids(self.world, self.rows.id, [instance]):
+        self._go_on()
+        self.do(SwitchOver(AskedForBy("its site"), (instance,)))
+        if not keeps_bids(self.world, self.rows.id, [instance]):
             failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED, "interruption": None}
             self.change(instance.key, desired=Desired.RUN, attempt=instance.attempt + 1, **failed)
         else:
@@ -219,8 +213,6 @@ class Job(Deployment):
         return min(ends, seconds(held) if held else math.inf)
 
     def _listed(self) -> tuple[Instance, ...]:
-        if self.terms.whole:
-            return tuple(instance for instance in self.rows.instances if instance.round == self.epoch)
         return tuple(
             instance
             for instance in self.rows.instances
@@ -231,9 +223,8 @@ class Job(Deployment):
         rows = self.rows
         status = Status.SHUTTING_DOWN if rows.desired is Desired.STOP and not rows.ended else rows.status
         self._sequence += 1
-        generation = None if self.terms.whole else self.generation
-        job = JobReport(status, str(rows.reason or ""), self._lapsed)
-        return Report(self.epoch, self._sequence, generation, job, self._listed())
+        job = JobReport(str(rows.reason or ""), self._lapsed)
+        return Report(self.epoch, self._sequence, self.generation, status, job, self._listed())
 
     def _send(self) -> None:
         if self._sending or not self.site.up:

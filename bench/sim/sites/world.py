@@ -56,10 +56,9 @@ class Node:
 
 @dataclass(eq=False)
 class Site:
-    """Its first node is the host. `whole`: it runs a release that cannot change a part."""
+    """Its first node is the host."""
 
     name: str
-    whole: bool = False
     crashed: bool = False  # its processes are away, and its containers run on
     cut: bool = False  # from all other sites
     suspended: bool = False  # its processes and its containers stand still
@@ -78,11 +77,6 @@ class Site:
     def reachable(self) -> bool:
         """Whether it sends and gets messages."""
         return self.up and not self.cut
-
-    @property
-    def offline_limit_s(self) -> float | None:
-        """The limit that its bids name."""
-        return None if self.whole else NUMBERS.job_orphaned_s
 
     def measure_downtime_s(self, since: datetime) -> float:
         """Return for how long it was down after a moment."""
@@ -123,9 +117,9 @@ class World:
         """The simulated time."""
         return BEGIN + timedelta(seconds=self.loop.now)
 
-    def add_site(self, name: str, nodes: int, *, whole: bool = False) -> Site:
+    def add_site(self, name: str, nodes: int) -> Site:
         """Return a new site with so many nodes."""
-        site = self.sites[name] = Site(name, whole)
+        site = self.sites[name] = Site(name)
         for number in range(nodes):
             node = Node(UUID(int=len(self.nodes)), f"{name}-{number}", site)
             self.nodes[node.id] = node

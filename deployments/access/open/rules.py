@@ -19,8 +19,6 @@ SLEEPING, WAKING = "sleeping", "waking"
 TOKEN_PREFIX: Final = "dms_"  # noqa: S105 - every token begins so
 TOKEN_HEADER: Final = "X-DMS-Token"  # noqa: S105 - the name of a header
 TOKEN_KEY_LENGTH: Final = 12
-# The first release that lets other sites connect to ports.
-OPEN_SINCE: Final = "0.2.0"
 # A name or an address to which a container connects.
 HOST_PATTERN: Final = r"^[A-Za-z0-9._:-]{0,253}$"
 # The most bytes in one message that carries a part of a connection.

@@ -149,12 +149,7 @@ class _SubnetReconciler:
         if working < 2:
             self.memory = self.memory.model_copy(update={"helps": False})
         home = MemberCandidate(self.home.peer_id, self.home.name, self.home.router_engine)
-        # The messages of a whole part have no place for a plan.
-        whole = set(self.deployment.parts.filter(whole=True).values_list("site", flat=True))
-        candidates = {
-            key: replace(machine.candidate, engine="") if machine.site in whole else machine.candidate
-            for key, machine in sorted(self.machines.items())
-        }
+        candidates = {key: machine.candidate for key, machine in sorted(self.machines.items())}
         if self.joiners or self.memory.helps:
             candidates.setdefault(home.id, home)
         self.outside = dict(

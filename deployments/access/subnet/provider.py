@@ -47,7 +47,7 @@ def accept_network_plan(deployment: Deployment, document: Mapping[str, Any] | No
 
 def collect_router_reports(deployment: Deployment, job: Job) -> list[dict[str, Any]] | None:
     """Return the reports of a job's nodes, as they travel; None if it is in no network."""
-    if not deployment.has_subnet or job.whole:
+    if not deployment.has_subnet:
         return None
     rows = deployment.routers.exclude(report=None).order_by("pk")
     reports: dict[str, Any] = dict(rows.values_list("node__peer_id", "report"))

@@ -10,18 +10,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, MarkLost, WriteOff
-from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.batches import group_instances
 from deployments.engine.rules.phases import Phase
-from deployments.engine.subjects import Instance, PartFacts
+from deployments.engine.subjects import Instance
 from deployments.remote.rules.leases import compute_lost_timeout
 from deployments.rules.failures import Cause
 from deployments.rules.states import PartState
-from deployments.statements.absences import OwnMachineLost, SiteLeaseOver, SiteSilent, SiteSilentTooLong
+from deployments.statements.absences import OwnMachineLost, SiteLeaseOver, SiteSilent
 from deployments.storage.recovery.rules import is_node_lease_expired
 
 
@@ -61,8 +59,8 @@ def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
             reason: Statement = OwnMachineLost(machine.name)
         elif (part := facts.parts[machine.site]).lost_at is None:
             continue
-        elif give_up_reason := _find_give_up_reason(part, now):
-            lost_instances, reason = instances, give_up_reason
+        elif part.abandoned:
+            lost_instances, reason = instances, part.abandoned
         else:
             lost_instances = tuple(instance for instance in instances if instance.leased)
             reason = SiteLeaseOver(part.name)
@@ -72,19 +70,4 @@ def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
 
 def _is_fenced(facts: DeploymentFacts, instance: Instance) -> bool:
     """Return whether an instance cannot be running on a disconnected node. A pinned instance keeps running."""
-    if earlier_releases.is_legacy_job(facts):
-        return earlier_releases.is_job_fenced(facts)
     return not instance.begun or instance.fenced
-
-
-def _find_give_up_reason(part: PartFacts, now: datetime) -> Statement | None:
-    """Return why the engine stops waiting for a lost site, or None.
-
-    A release before 0.5 fails its job at the offline limit. A later release only pauses the job and does not count
-    its own downtime, so its work may resume after a silence of any length.
-    """
-    if part.lost_at is not None and part.offline_limit_s is None:
-        silent_s = (now - part.lost_at).total_seconds() - part.downtime_s
-        if silent_s > NUMBERS.job_orphaned_earlier_s:
-            return SiteSilentTooLong(part.name, part.heard_at)
-    return part.abandoned

@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, LiftLease, ReleasePart
-from deployments.engine.rules import earlier_releases
 from deployments.engine.subjects import PartFacts
 from deployments.rules.states import Desired, PartState
 from deployments.statements.steps import NeedsNoLease, PartUnused
@@ -23,10 +22,7 @@ def lift_leases(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         for instance in facts.active
         if instance.site and instance.leased and instance.desired is Desired.RUN
     ]
-    fully_leased_sites = earlier_releases.list_fully_leased_sites(facts, leased)
-    staying = (
-        instance for instance in leased if instance.site not in fully_leased_sites and not instance.redeploy
-    )
+    staying = (instance for instance in leased if not instance.redeploy)
     if started := tuple(instance for instance in staying if facts.is_confirmed(instance)):
         yield LiftLease(NeedsNoLease(), started)
 

@@ -9,7 +9,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed, RoundOpen, RoundWon
 from deployments.engine.plan import Action, Commit, Enqueue, Explain, RequestBids
-from deployments.engine.rules import earlier_releases, replica_groups, wording
+from deployments.engine.rules import replica_groups, wording
 from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import MachineFacts
@@ -201,7 +201,6 @@ def _name_winners(machines: dict[str, MachineFacts], nodes: tuple[str, ...]) -> 
 def _wait_for_capacity(facts: DeploymentFacts, unplaced: RoundFailed, now: datetime) -> Iterator[Action]:
     enqueue = find_enqueue_action(facts, unplaced, now)
     if enqueue is not None:
-        yield from earlier_releases.stop_blocking_predecessors(facts, unplaced)
         yield enqueue
     elif awaits_late_bids(facts, unplaced, now):
         yield Explain(WaitingForBids(unplaced.late), unplaced.lines)
@@ -223,8 +222,6 @@ def find_enqueue_action(facts: DeploymentFacts, unplaced: RoundFailed, now: date
         return Enqueue(reason, unplaced.lines)
     if unplaced.eviction_s:
         return Enqueue(reason, unplaced.lines, unplaced.eviction_s)
-    if unplaced.may_wait and earlier_releases.cannot_borrow_capacity(facts):
-        return Enqueue(reason, unplaced.lines, NUMBERS.queue_wait_s)
     return None
 
 

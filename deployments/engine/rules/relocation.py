@@ -13,7 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import PlainText
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Abandon, Action, CopyVolumes, FinishVolumeCopy, StartMove
-from deployments.engine.rules import earlier_releases, wording
+from deployments.engine.rules import wording
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
@@ -42,8 +42,6 @@ def _should_move(facts: DeploymentFacts, instance: Instance) -> bool:
         return False
     if instance.bound_to_machine and not instance.machine.moves_services:
         return False  # it would lose the files of its container
-    if not earlier_releases.can_send_volumes(facts, instance):
-        return False
     spec = facts.version[instance.name].spec
     # A task without volumes gains nothing by leaving early.
     return spec.type == AllocationType.SERVICE or bool(spec.volumes)

@@ -8,7 +8,7 @@ from datetime import datetime
 from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, AllowQueueing, Drop, Explain, Retire
-from deployments.engine.rules import earlier_releases, rollout, wording
+from deployments.engine.rules import rollout, wording
 from deployments.engine.rules.batches import group_by_reason, group_instances, retire_or_discard
 from deployments.engine.rules.phases import BESIDE, NEW, Phase
 from deployments.engine.subjects import Instance
@@ -70,8 +70,7 @@ def choose_displacement_news(retired: Iterable[Instance]) -> News | None:
 def undo_refused_round(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Undo a whole bidding round if its commit has failed on any machine."""
     held = tuple(instance for instance in facts.instances if instance.desired is Desired.HOLD)
-    refused = earlier_releases.list_refused_instances(facts)
-    failed = [instance for instance in held if not instance.live] + list(refused)
+    failed = [instance for instance in held if not instance.live]
     if not failed:
         return
     failed_sites = dict.fromkeys(instance.site for instance in failed if instance.site)
@@ -80,7 +79,7 @@ def undo_refused_round(facts: DeploymentFacts, now: datetime) -> Iterator[Action
     refusal = "; ".join(filter(None, (part.refusal for part in parts))) or failed[0].detail
     explanation = ReservationRefused(refusal[:1000], host_names, will_retry=facts.launching)
     yield Explain(explanation, tuple(line for part in parts for line in part.refusal_lines))
-    to_undo = [*held, *refused]
+    to_undo = list(held)
     if facts.launching:
         to_undo += (instance for instance in facts.instances if instance.round == failed[0].round)
     unique_by_key = {instance.key: instance for instance in to_undo}
@@ -183,7 +182,7 @@ def retire_unresumable(facts: DeploymentFacts, now: datetime) -> Iterator[Action
                 return OwnMachineLost(instance.machine.name)
             if not instance.begun:  # it may have waited for a restore that was abandoned
                 return NeverRanThere(instance.machine.name)
-        return earlier_releases.find_resume_obstacle(facts, instance)
+        return None
 
     for reason, instances in group_by_reason(resuming, find_reason).items():
         yield Retire(reason, instances)

@@ -11,7 +11,6 @@ from datetime import datetime, timedelta
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import DeploymentFacts
-from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import CRASHES
@@ -189,7 +188,7 @@ def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> Statement |
     version_reason = facts.version[new.name].gap(back=facts.update.back)
     machine_reason = new.blocked_reason if new.name in new.blocked_by else ""
     text = version_reason or machine_reason
-    return earlier_releases.find_stop_first_reason(facts, new) or (PlainText(text) if text else None)
+    return PlainText(text) if text else None
 
 
 def list_blocking_instances(facts: DeploymentFacts, new: Instance) -> list[Instance]:
@@ -255,19 +254,11 @@ def has_passed_trial(facts: DeploymentFacts, instance: Instance, now: datetime, 
     return (instance.up and long_enough) or is_failure_tolerated(facts, instance)
 
 
-def compute_monitoring_s(facts: DeploymentFacts, instance: Instance) -> float:
-    """Return how long an instance has to stay up before its update ends."""
-    return max(
-        facts.resolve_update_policy(instance.name).monitor_s,
-        earlier_releases.compute_min_monitoring_s(facts, instance),
-    )
-
-
 def is_rollout_complete(facts: DeploymentFacts, now: datetime) -> bool:
     """Return whether every allocation that is not held back has been replaced and has passed its trial."""
     if facts.missing or facts.list_in_phase(*NEW, *BESIDE):
         return False
     return all(
-        has_passed_trial(facts, instance, now, compute_monitoring_s(facts, instance))
+        has_passed_trial(facts, instance, now, facts.resolve_update_policy(instance.name).monitor_s)
         for instance in facts.on_trial
     )

@@ -19,7 +19,7 @@ from deployments.engine.plan import (
     SwitchOver,
     WriteOff,
 )
-from deployments.engine.rules import earlier_releases, replica_groups, rollout
+from deployments.engine.rules import replica_groups, rollout
 from deployments.engine.rules.batches import group_by_reason, group_instances
 from deployments.engine.rules.phases import BESIDE, WAITING, Phase
 from deployments.engine.subjects import Instance
@@ -94,7 +94,7 @@ def promote_new_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Act
         replacing = facts.predecessors or not all(instance.current for instance in held)
         yield Prepare(PredecessorsStillRun() if replacing else WaitsForOthers(), held)
     if not facts.unprepared_nodes and any(not predecessor.stopping for predecessor in facts.predecessors):
-        yield StopPredecessors(earlier_releases.explain_unprepared_sites(facts) or SuccessorPrepared())
+        yield StopPredecessors(SuccessorPrepared())
 
 
 def _list_runnable(facts: DeploymentFacts, candidates: list[Instance], now: datetime) -> list[Instance]:

@@ -10,7 +10,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.engine.facts import CommitRefused, DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, Suspend, WriteOff
-from deployments.engine.rules import earlier_releases, placement, wording
+from deployments.engine.rules import placement, wording
 from deployments.engine.rules.batches import group_instances
 from deployments.engine.rules.evictions import find_stranding_reason
 from deployments.engine.rules.parts import is_part_end_awaited
@@ -51,8 +51,8 @@ def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
     assert job is not None
     silent_s = (now - job.confirmed_at).total_seconds() - job.downtime_s
     offline_reason = find_pause_reason(silent_s, job.offline_limit_s, job.budget_s)
-    if job.parted or (offline_reason and job.offline_limit_s is None):
-        yield Fail(job.parted or ManagingSiteSilent(silent_s))
+    if job.parted:
+        yield Fail(job.parted)
         return
 
     def find_stop_cause(instance: Instance) -> tuple[Statement | None, Interruption | None]:
@@ -77,7 +77,7 @@ def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
     job_continues = any(instance.active or instance.awaits_resume for instance in allowed)
     only_interrupted = all(interruption for _, interruption in disallowed)
     for (reason, interruption), instances in disallowed.items():
-        if earlier_releases.is_legacy_job(facts) or not (job_continues or only_interrupted):
+        if not (job_continues or only_interrupted):
             yield Fail(reason, given_back=True)
             return
         for pauses, group in group_instances(instances, partial(_pauses_at_provider, interruption)).items():
@@ -122,8 +122,7 @@ def _find_give_back_reason(
 
 def fail_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Fail a deployment that cannot be launched. After the launch, it fails only once all instances have ended."""
-    # The orchestrator decides about a launch, unless it expects its provider to do so.
-    if not facts.launching or (facts.job is not None and not earlier_releases.is_legacy_job(facts)):
+    if not facts.launching:
         return
     failure = (
         _check_forbidden(facts)

@@ -29,7 +29,6 @@ from deployments.statements.moves import (
 )
 from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
 from deployments.storage.transfer.services import (
-    COPY_SINCE,
     cancel_transfer,
     delete_transfer_source,
     reassign_backups,
@@ -38,8 +37,7 @@ from deployments.storage.transfer.services import (
 )
 from deployments.storage.volume.homes import format_volume_label
 from deployments.storage.volume.removal import delete_volume
-from node.models import Node, Peer, Volume
-from node.peers.selectors.machines import map_peer_signing_keys
+from node.models import Node, Volume
 
 # The combined state of several transfers is the earliest of their states in this list.
 WORST_FIRST: Final = (
@@ -92,7 +90,7 @@ def pin_nodes_to_peer(ensemble: Ensemble, names: Iterable[str], peer_id: str) ->
 
 
 def constrain_for_move(ensemble: Ensemble, update: models.Update) -> Ensemble:
-    """Pin the ensemble to the move's target. Without one, exclude the origins and peers too old to copy volumes."""
+    """Pin the ensemble to the move's target. Without one, exclude the origins."""
     if update.state in ROLLBACK_STATES:
         return ensemble
     if update.target:
@@ -101,13 +99,7 @@ def constrain_for_move(ensemble: Ensemble, update: models.Update) -> Ensemble:
     if all(ensemble.nodes[name].peer for name in update.origins):
         return ensemble
     origin_peers = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
-    legacy_peers = (
-        key
-        for peer in Peer.objects.all()
-        if not peer.has_min_release(COPY_SINCE)
-        for key in map_peer_signing_keys(peer)
-    )
-    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *origin_peers, *legacy_peers))
+    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *origin_peers))
 
 
 def _iter_volumes_to_copy(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.db import transaction
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -17,12 +16,10 @@ from deployments.placement.bids.services.sampling import format_lot_key
 from deployments.remote import messages
 from deployments.remote.services import jobs
 from deployments.remote.services.grants import grant_ensemble_access
-from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.leases import load_part_lease
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.received_requests import SEND_BIDS_TASK, respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
-from deployments.statements.requests import EndedByManagingSite
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call, behavior
 from node.logger.rules.spans import set_span_attributes
@@ -104,47 +101,6 @@ def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobSt
     """
     deployment = provider.accept_part_request(call.invoker, request, call.now)
     grant_ensemble_access(call.invoker.did, request.ensemble_id)
-    return _build_job_state(deployment)
-
-
-@behavior(
-    "/dms/deployment/commit",
-    request=messages.CommitRequest,
-    response=messages.CommitResponse,
-    changes=True,
-    audit="reserve resources for [{Name}|{EnsembleID:deployment}]",
-)
-def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.CommitResponse:
-    """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
-    deployment = provider.commit_legacy_job(call.invoker, request, call.now)
-    grant_ensemble_access(call.invoker.did, request.ensemble_id)
-    return jobs.build_commit_response(deployment)
-
-
-@behavior(
-    "/dms/deployment/allocate",
-    request=messages.AllocateRequest,
-    response=messages.JobState,
-    changes=True,
-    audit="start work for {EnsembleID:deployment}",
-)
-def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
-    """Start a job that was committed whole; the response has its state, and reports follow."""
-    return _build_job_state(provider.start_legacy_job(call.invoker, request, call.now))
-
-
-@behavior(
-    "/dms/deployment/revert",
-    request=messages.OfEpoch,
-    response=messages.JobState,
-    changes=True,
-    audit="end the work for {EnsembleID:deployment}",
-)
-def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobState:
-    """End a committed or running job: stop its allocations and free their resources."""
-    with transaction.atomic():
-        deployment, _ = jobs.get_job(call.invoker, request.ensemble_id, request.epoch, lock=True)
-        request_job_stop(deployment, EndedByManagingSite(str(call.invoker)))
     return _build_job_state(deployment)
 
 

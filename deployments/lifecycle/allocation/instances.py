@@ -31,7 +31,7 @@ def resolve_log_instance(allocation: Allocation, query: LogQuery) -> tuple[Alloc
         return holder, replace(query, attempt=number)
     if not (allocation.current or query.attempt):
         # One that was retired while it waited for a restart has a last attempt that never began.
-        if allocation.deployment.parts.filter(site=allocation.node.site, whole=False).exists():
+        if allocation.deployment.parts.filter(site=allocation.node.site).exists():
             return allocation, query  # only its site knows that
         begun = allocation.attempts.exclude(started_at=None).order_by("-number")
         number = begun.values_list("number", flat=True).first() or number

@@ -228,11 +228,7 @@ def _describe_restart(deployment: Deployment) -> str:
     if any(
         wanted.resumes_from_results for wanted in load_version_allocations(deployment.version_id).values()
     ):
-        providers = deployment.parts.filter(offline_limit_s=None)
-        if not providers.exists():  # those of releases before 0.5 report no eviction
-            return (
-                "It starts again where there is capacity, with its volumes and the results that it has left."
-            )
+        return "It starts again where there is capacity, with its volumes and the results that it has left."
     return "It starts again where there is capacity, and keeps only its volumes."
 
 

@@ -13,7 +13,6 @@ from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.files.results_copies import (
     find_offline_results,
     select_copy_failures,
-    takes_snapshots,
 )
 from deployments.storage.files.services import get_results_source
 from node.pages.rules.formats import format_time_span
@@ -50,8 +49,6 @@ def _explain_missing_copies(allocation: Allocation) -> str:
     """Return why no copies are taken, or an empty text if they are."""
     if not load_version_allocations(allocation.version_id)[allocation.name].resumes_from_results:
         return "This job cannot continue from a copy, so its results come when it ends."
-    if not takes_snapshots(allocation.node.site):
-        return f"{allocation.node.name} runs an earlier release, which sends the results when the job ends."
     failure = select_copy_failures(allocation).last()
     if failure and isinstance(failure.statement, ResultsCopyFailed):
         return f"The last copy failed: {failure.statement.refusal}."

@@ -22,7 +22,6 @@ from deployments.access.subnet.home_routers import list_home_router_warnings
 from deployments.billing.cost.rules.tariff import find_storage_price
 from deployments.billing.cost.services.budgets import require_budget
 from deployments.billing.cost.services.coverage import ContractProviders, require_usable_contracts
-from deployments.lifecycle.allocation.rules.results import choose_remote_resume, describe_older_provider
 from deployments.lifecycle.rights.rules import is_affected_by_restrictions
 from deployments.lifecycle.rights.services import list_restriction_warnings, resolve_container_rights
 from deployments.models import Deployment
@@ -66,12 +65,11 @@ from deployments.placement.services.choice import (
 )
 from deployments.placement.services.edges import measure_links
 from deployments.remote.rules.offline import resolve_offline_limit_s
-from deployments.rules.free_disk import FIXED_DISK_HINT, describe_fixed_disk
 from deployments.rules.machines import add_overall_reasons, can_share_network, list_split_network_warnings
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields, sort_reasons
 from deployments.services.succession import list_same_name_deployments
-from deployments.spec.ensemble.model import FREE_DISK_SINCE, AllocationType, Ensemble, NodeSpec
+from deployments.spec.ensemble.model import AllocationType, Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.spec.formats import answers
@@ -481,7 +479,6 @@ def plan_placement(
         ]
         + (_list_home_router_warnings(won_terms) if connected else [])
         + _list_storage_warnings(providers, priced)
-        + _list_fixed_disk_warnings(config, providers)
         + _list_lost_results_warnings(config, providers)
         + list_recovery_warnings(deployment, config)
         + list_restriction_warnings(_list_restricted_nodes(config, providers, priced), owner),
@@ -489,24 +486,10 @@ def plan_placement(
     )
 
 
-def _list_fixed_disk_warnings(config: Ensemble, providers: Mapping[str, Node]) -> list[Problem]:
-    """Return a warning for each job that a site of an earlier release would limit to the disk that it reserves."""
-    warnings = []
-    for name, node in providers.items():
-        for spec in (config.allocations[item] for item in config.nodes[name].allocations):
-            if not (node.site and spec.resources.uses_free_disk):
-                continue
-            peer = Peer.objects.filter(did=node.site).first()
-            if peer is not None and not peer.has_min_release(FREE_DISK_SINCE):
-                message = describe_fixed_disk(str(peer), spec.resources.disk_bytes)
-                warnings.append(Problem("disk", 0, 0, message, FIXED_DISK_HINT))
-    return warnings
-
-
-def _list_lost_results_warnings(config: Ensemble, providers: Mapping[str, Node]) -> list[Problem]:
+def _list_lost_results_warnings(config: Ensemble, nodes: Iterable[str]) -> list[Problem]:
     """Return a warning for each task that would start without its results after an interruption."""
     warnings = []
-    for name, node in providers.items():
+    for name in nodes:
         for spec in (config.allocations[item] for item in config.nodes[name].allocations):
             is_job = spec.type == AllocationType.TASK and spec.results
             if not is_job or spec.fresh_results or spec.workload.keep_container:
@@ -515,10 +498,6 @@ def _list_lost_results_warnings(config: Ensemble, providers: Mapping[str, Node])
                 message = f"{spec.name} starts without its results after an interruption"
                 hint = "only a container that is not read-only can be given files"
                 warnings.append(Problem("results", 0, 0, message, hint))
-            elif node.site and (peer := Peer.objects.filter(did=node.site).first()):
-                resume = choose_remote_resume(peer.version, independent=False)
-                if message := describe_older_provider(str(peer), resume):
-                    warnings.append(Problem("results", 0, 0, message, "ask its owner to upgrade"))
     return warnings
 
 

@@ -14,7 +14,6 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.billing.cost.rules.tariff import Tariff, compute_tariff, derive_bid_rates
-from deployments.lifecycle.allocation.rules.results import choose_remote_resume
 from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.lifecycle.rights.services import assign_container_rights
 from deployments.lifecycle.version.selectors import (
@@ -44,7 +43,7 @@ from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort
 from node.machine.rules.hardware import UsageDocument
 from node.machine.services.ledger import LedgerGrant, LedgerItem, commit, lock_all_ledgers
-from node.models import Node, Peer
+from node.models import Node
 
 
 def commit_placement(
@@ -143,13 +142,9 @@ def _plan_resume(deployment: Deployment, row: Allocation) -> None:
     wanted = load_version_allocations(deployment.version_id)[row.name]
     if not wanted.resumes_from_results:
         return
-    if row.node.site:
-        release = Peer.objects.filter(did=row.node.site).values_list("version", flat=True).first() or ""
-        independent = wanted.independent and not deployment.is_array_task
-        row.resume = choose_remote_resume(release, independent=independent)
-    else:
-        row.resume = Resume.ON_NODE
-    if row.resume and row.current:
+    is_unattended = row.node.site and wanted.independent and not deployment.is_array_task
+    row.resume = Resume.UNATTENDED if is_unattended else Resume.ON_NODE
+    if row.current:
         row.checkpoint = (deployment.first_checkpoints or {}).get(row.name)
 
 

@@ -16,7 +16,7 @@ from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.models import Allocation, Deployment, Part
 from deployments.models.deployment import EXPECTED_TO_RUN
 from deployments.remote.goodbye.messages import GoodbyeResponse, RunningWork
-from deployments.remote.rules.offline import OFFLINE_SINCE, resolve_offline_limit_s
+from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.remote.services.leases import load_part_lease
 from deployments.remote.services.parts import list_site_machines
 from deployments.rules import states
@@ -75,9 +75,7 @@ def _send_goodbyes() -> list[str]:
     peers = Peer.objects.filter(Q(did__in=work.values("site")) | Q(did__in=providers), blocked_at=None)
     # The message must not expire with the short wait, because clocks differ.
     ahead_ns = int(NUMBERS.part_ask_timeout_s * 1e9)
-    requests = [
-        PeerRequest(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.has_min_release(OFFLINE_SINCE)
-    ]
+    requests = [PeerRequest(peer, GOODBYE, {}, ahead_ns) for peer in peers]
     outcomes = ask_many(requests, timeout_s=RESPONSE_TIMEOUT_S)
     return sorted(str(request.to) for request, outcome in outcomes if not isinstance(outcome, Refusal))
 

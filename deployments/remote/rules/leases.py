@@ -45,18 +45,14 @@ class PartLease:
     """The lease that the orchestrator's messages give to a part."""
 
     leased: Sequence[LeasedInstance]
-    whole: bool
     heard_at: datetime
     length_s: float
     slack: timedelta = timedelta()
 
     @property
     def seconds(self) -> float:
-        """For how long the site may run leased instances without hearing from this one.
-
-        A site that cannot change a part knows no leased instances; 0 tells it that its job has none.
-        """
-        return self.length_s + self.slack.total_seconds() if self.leased or not self.whole else 0.0
+        """For how long the site may run leased instances without hearing from this one."""
+        return self.length_s + self.slack.total_seconds()
 
     def is_given_up(self, now: datetime) -> bool:
         """Say whether the site gets no further lease until it is heard of: its instances will move."""

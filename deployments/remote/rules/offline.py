@@ -1,26 +1,23 @@
 """How long a provider runs work without a lease while the site of that work is offline.
 
-The provider names the limit in its bid, and both sites store it at the commit. Without a stored limit, one of them runs
-a release before 0.5, which ends such work and cannot pause it.
+The provider names the limit in its bid, and both sites store it at the commit.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.statements.absences import OfflineBudgetUsed, OfflineLimitReached, WaitingForMachine
 from node.pages.rules.local_time import is_today
 
-OFFLINE_SINCE: Final = "0.5.0"
-
 
 def resolve_offline_limit_s(stored_s: float | None) -> float:
     """Return the limit that holds for a bid, a part or a job."""
-    return stored_s or NUMBERS.job_orphaned_earlier_s
+    return stored_s or NUMBERS.job_orphaned_s
 
 
 def merge_offline_limits(limits_s: Iterable[float | None]) -> float | None:

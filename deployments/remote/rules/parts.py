@@ -32,11 +32,6 @@ def derive_confirmed_part_state(state: PartState) -> PartState:
     return next_states.get(state, state)
 
 
-def format_wire_instance_name(name: str, number: int, *, whole: bool) -> str:
-    """Return how messages name the instance of a round. A whole part has one instance of each allocation."""
-    return name if whole else f"{name}~{number}"
-
-
 def parse_refusal_reasons(problem: Mapping[str, object], site: str) -> tuple[ReasonLine, ...]:
     """Return why the site with this name did not keep its bid, from its problem document."""
     errors = problem.get("errors")

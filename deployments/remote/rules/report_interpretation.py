@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime
 
 from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
 from deployments.rules.failures import UNCONFIRMED_CAUSES, Cause
 from deployments.rules.states import (
-    SHUTTING_DOWN,
     UNWANTED,
     AllocationStatus,
     Desired,
-    HealthState,
     Interruption,
 )
 
@@ -27,7 +24,6 @@ class StoredInstance:
     status: str
     attempt: int
     reason: str
-    up_at: datetime | None = None
     can_pause: bool = False  # it serves without a lease, and keeps its place through this interruption
     may_run_again: bool = True  # False for a task without retries left
 
@@ -36,13 +32,12 @@ class StoredInstance:
 class JobReport:
     """The facts of a report about the whole job."""
 
-    status: str
     reason: str
     lease_over: bool
 
 
 def interpret_instance_report(
-    stored: StoredInstance, report: RemoteInstanceReport, job: JobReport, now: datetime
+    stored: StoredInstance, report: RemoteInstanceReport, job: JobReport
 ) -> ObservedState | None:
     """Return the new facts of an instance; None if the report cannot change them.
 
@@ -51,25 +46,16 @@ def interpret_instance_report(
     if not _is_report_applicable(stored, report.observed):
         return None
     observed = replace(report.observed, status=report.observed.status or stored.status)
-    if (
-        not report.tells_up
-        and observed.status == AllocationStatus.RUNNING
-        and observed.health in (HealthState.NONE, HealthState.HEALTHY)
-    ):
-        return replace(observed, up_at=stored.up_at or now)
     stopped = observed.status in (AllocationStatus.TERMINATED, AllocationStatus.STOPPED)
     given_back = report.given_back and observed.status == AllocationStatus.FAILED
     if stored.desired in UNWANTED or not (stopped or given_back):
         return observed
-    if report.round is None and job.status == SHUTTING_DOWN:
-        # A part that ends as a whole is lost only when all of it has ended.
-        return replace(observed, status=stored.status, reason=stored.reason, ended_at=None)
     reason = report.given_back or job.reason or observed.detail or "stopped by its provider"
     reason = reason.replace("\x00", "")[:4000]
     if report.interruption is Interruption.SITE_OFFLINE and not stored.may_run_again:
         return replace(observed, status=AllocationStatus.FAILED, reason=Cause.SITE_OFFLINE, detail=reason)
     # A provider that gives a whole job back only stops its instances, and so keeps their containers.
-    kept = report.paused or (job.lease_over and not report.given_back and report.round is not None)
+    kept = report.paused or (job.lease_over and not report.given_back)
     if kept and stored.can_pause:
         return replace(observed, status=AllocationStatus.TERMINATED, reason=Cause.EVICTED, detail=reason)
     if report.interruption is Interruption.EVICTED:

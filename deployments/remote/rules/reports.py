@@ -131,25 +131,24 @@ class InstanceDocument(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteInstanceReport:
-    """An instance and its facts. Releases before 0.3 tell neither its round nor its ports."""
+    """An instance and its facts."""
 
     name: str
     node: str
-    round: int | None = None
+    round: int
     observed: ObservedState
     node_lost: bool = False
     wanted: bool = False  # the provider has no wish to stop it
     given_back: str = ""  # why the provider has retired or paused it
-    stop_reason: Statement | None = None  # why the provider has stopped it; releases before 0.6 send none
+    stop_reason: Statement | None = None  # why the provider has stopped it
     paused: bool = False  # it may start again in its container
     interruption: Interruption | None = None
     ports: tuple[int, ...] = ()
     host: str = ""
     blocked_by: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
     blocked_reason: str = ""
-    progress_bar: ProgressBar | None = None  # releases before 0.6 send none
+    progress_bar: ProgressBar | None = None
     pins: Pins | None = None
-    tells_up: bool = True  # release 0.1 does not
 
     @classmethod
     def parse(cls, body: Mapping[str, object]) -> RemoteInstanceReport:
@@ -190,7 +189,7 @@ class RemoteInstanceReport:
         return cls(
             name=read_text("name"),
             node=read_text("node"),
-            round=_parse_count(body["round"]) if "round" in body else None,
+            round=_parse_count(body.get("round")),
             observed=observed,
             node_lost=body.get("node_lost") is True,
             wanted=body.get("wanted") is True,
@@ -206,7 +205,6 @@ class RemoteInstanceReport:
             blocked_reason=read_text("gap"),
             progress_bar=load_progress_bar(body.get("progress_bar")),
             pins=load_pins(body.get("pins")),
-            tells_up="up_at" in body,
         )
 
     def document(self) -> dict[str, object]:
@@ -215,18 +213,15 @@ class RemoteInstanceReport:
             "name": self.name,
             "node": self.node,
             "node_lost": self.node_lost,
+            "round": self.round,
+            "wanted": self.wanted,
+            "given_back": self.given_back,
+            "ports": list(self.ports),
+            "host": self.host,
+            "in_way": list(self.blocked_by),
+            "gap": self.blocked_reason,
         } | {WIRE_NAMES.get(name, name): value for name, value in self.observed.to_columns().items()}
         body |= {name: at.isoformat() if (at := getattr(self.observed, name)) else "" for name in TIMES}
-        if self.round is not None:
-            body |= {
-                "round": self.round,
-                "wanted": self.wanted,
-                "given_back": self.given_back,
-                "ports": list(self.ports),
-                "host": self.host,
-                "in_way": list(self.blocked_by),
-                "gap": self.blocked_reason,
-            }
         if self.observed.timeline_statements is None:
             del body["notice_statements"]
         if self.stop_reason:

@@ -12,23 +12,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
 from capabilities.selectors import get_site_context
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.bids.services.bid_terms import resolve_public_hosts
-from deployments.remote.messages import CommitResponse, GivenPort
 from deployments.rules import states
 from deployments.selectors import get_allocation_by_name
 from deployments.services.stop import request_deployment_stop
-
-
-def build_commit_response(deployment: Deployment) -> CommitResponse:
-    """Return the answer to a commit: the ports of each allocation, each with its host, and one `host` for all."""
-    rows = list(deployment.instances.filter(round=deployment.attempt).select_related("node").defer("spec"))
-    hosts = resolve_public_hosts({row.node for row in rows})
-    until = Job.objects.values_list("committed_until", flat=True).get(pk=deployment.pk)
-    return CommitResponse(
-        ports={row.name: [GivenPort(**port, host=hosts[row.node_id]) for port in row.ports] for row in rows},
-        host=next((host for host in hosts.values() if host), ""),
-        until=until.isoformat() if until else "",
-    )
 
 
 def list_reportable_instances(deployment: Deployment) -> QuerySet[Allocation]:

@@ -25,7 +25,7 @@ def load_part_lease(part: Part) -> PartLease:
         )
         for name, version, desired in rows
     ]
-    return PartLease(leased, part.whole, part.heard_at, _compute_lease_length_s(), part.slack)
+    return PartLease(leased, part.heard_at, _compute_lease_length_s(), part.slack)
 
 
 def _compute_lease_length_s() -> float:

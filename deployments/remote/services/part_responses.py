@@ -19,26 +19,22 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.messages import (
-    CommitResponse,
     JobState,
-    build_bad_response_refusal,
     parse_site_response,
 )
-from deployments.remote.rules.parts import FORBIDDEN, derive_confirmed_part_state
+from deployments.remote.rules.parts import FORBIDDEN
 from deployments.remote.services.grants import revoke_ensemble_access
 from deployments.remote.services.part_requests import DuePartMessage
-from deployments.remote.services.parts import list_part_instances
+from deployments.remote.services.parts import ENDING, list_part_instances
 from deployments.remote.services.received_reports import (
     apply_job_report,
-    build_instance_ports,
     mark_unreconciled,
     record_part_contact,
     write_off_missing_instances,
 )
-from deployments.remote.services.routing import resolve_reported_host
 from deployments.rules import states
 from deployments.rules.failures import Cause
-from deployments.rules.paths import ALLOCATE, COMMIT, PART
+from deployments.rules.paths import PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import confirm_instance_ends, finalize_outcome
 from deployments.storage.volume.remote.selectors import MISSING
@@ -62,7 +58,6 @@ TRANSIENT_CODES: Final = frozenset(
 )
 # Codes with which a site says that it has no such job.
 UNKNOWN_JOB_CODES: Final = frozenset({"not_found", "stale_epoch", "not_committed"})
-ENDING: Final = (PartState.REVERTING, PartState.ENDED)
 
 
 def claim_part(pk: int, now: datetime) -> Part | None:
@@ -100,65 +95,25 @@ def record_part_response(claimed: Part, message: DuePartMessage, response: objec
     """Store the site's answer; the caller then advances the deployment. Raise Refusal if the answer is invalid."""
     with _lock_part(claimed) as part:
         if message.instance is not None:
-            _record_instance_response(part, message.instance, accepted=True)
-            record_part_contact(part, now)
-            return
-        if message.behavior == COMMIT:
-            _store_committed_ports(message, parse_site_response(CommitResponse, response))
-            _record_reached_generation(part, claimed, message)
+            _record_stop_response(part, message.instance)
             record_part_contact(part, now)
             return
         report, moved_on = parse_site_response(JobState, response), part.generation != claimed.generation
-        if message.behavior == PART and report.generation is None:
-            raise build_bad_response_refusal("it names no Generation")
-        if part.whole:
-            _record_reached_generation(part, claimed, message)
         apply_job_report(part, report, now)
         if (
             part.state in ENDING
             and message.generation == part.generation
             and report.status in states.TERMINAL
-            and (part.whole or not part.behind)
+            and not part.behind
         ):
             _mark_part_ended(part, now)
         elif part.state == PartState.REVERTING or part.behind:
             Part.objects.filter(pk=part.pk).update(next_at=now + timedelta(seconds=0 if moved_on else 1))
 
 
-def _store_committed_ports(message: DuePartMessage, response: CommitResponse) -> None:
-    """Store the ports that a site of an earlier release has given."""
-    for row in Allocation.objects.filter(pk__in=message.commits).defer("spec"):
-        assigned = response.ports.get(row.name, [])
-        try:
-            ports = build_instance_ports(row, [port.public for port in assigned])
-        except (LookupError, ValueError):
-            raise build_bad_response_refusal(f"the ports of {row.name} do not match") from None
-        host = next((port.host for port in assigned if port.host), response.host or row.host)
-        Allocation.objects.filter(pk=row.pk).update(
-            ports=ports, host=resolve_reported_host(row.node.site, host)
-        )
-
-
-def _record_reached_generation(part: Part, claimed: Part, message: DuePartMessage) -> None:
-    """Note the generation that a site of an earlier release has reached with its answer."""
-    if message.generation is not None:
-        part.observed_generation = message.generation
-        if part.state == claimed.state:
-            part.state = derive_confirmed_part_state(PartState(part.state))
-        part.save(update_fields=["observed_generation", "state"])
-        mark_unreconciled(part.deployment)
-
-
-def _record_instance_response(part: Part, row: Allocation, *, accepted: bool, reason: str = "") -> None:
-    """Note that a site of an earlier release has answered to the wish for one instance. Its reports tell the rest."""
+def _record_stop_response(part: Part, row: Allocation) -> None:
+    """Note that the site has answered the request to stop one instance. Its reports tell the rest."""
     unchanged = Allocation.objects.filter(pk=row.pk, generation=row.generation)
-    resumes = row.desired == Desired.RUN and row.status == Allocation.Status.PENDING and not row.execution_id
-    if resumes and accepted:
-        # The next attempt has the next number there, too, so an older report cannot end it.
-        unchanged.filter(attempt=row.attempt).update(attempt=row.attempt + 1)
-    elif resumes:
-        unchanged.update(status=Allocation.Status.FAILED, reason=Cause.REFUSED, detail=reason)
-        mark_unreconciled(part.deployment)
     unchanged.update(generation=part.observed_generation, desired_attempt=0)
 
 
@@ -192,10 +147,10 @@ def record_part_refusal(claimed: Part, message: DuePartMessage, refusal: Refusal
             return  # the next message says something else
         if part.state in ENDING and refusal.code in {*UNKNOWN_JOB_CODES, "id_taken"}:
             _mark_part_ended(part, now)
-        elif message.commits or message.behavior == ALLOCATE:
+        elif message.commits:
             _record_broken_bid(part, message, refusal.to_problem(), now)
         elif message.instance is not None and refusal.status < 500:
-            _record_instance_response(part, message.instance, accepted=False, reason=refusal.detail)
+            _record_stop_response(part, message.instance)
         else:
             _record_retryable_refusal(part, message, refusal, now)
             pause_s = NUMBERS.part_backoff_max_s if part.state in ENDING else NUMBERS.part_poll_s
@@ -214,7 +169,7 @@ def _record_retryable_refusal(part: Part, message: DuePartMessage, refusal: Refu
         )
     if message.behavior != PART:
         # A site that has lost the job has lost this site's right to it, too. Only the answer to a part tells which.
-        if not (part.whole or part.behind) and refusal.code in ("not_found", "not_authorized"):
+        if not part.behind and refusal.code in ("not_found", "not_authorized"):
             row.update(generation=part.generation + 1)
         return
     if refusal.code == "not_authorized":
@@ -235,8 +190,7 @@ def _record_broken_bid(
     held = Allocation.objects.filter(pk__in=message.commits, desired=Desired.HOLD)
     nodes = ", ".join(held.order_by("ensemble_node").values_list("ensemble_node", flat=True).distinct())
     write_off_allocations(held, Cause.REFUSED, str(problem.get("detail", "")), now)
-    state = PartState.REFUSED if message.behavior == ALLOCATE else part.state
-    Part.objects.filter(pk=part.pk).update(state=state, problem=problem | {"nodes": nodes}, refused_at=now)
+    Part.objects.filter(pk=part.pk).update(problem=problem | {"nodes": nodes}, refused_at=now)
     mark_unreconciled(part.deployment)
 
 

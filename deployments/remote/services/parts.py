@@ -12,58 +12,45 @@ from uuid import UUID
 from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
-from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.kept_containers import KEEPS_CONTAINER
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
 from deployments.placement.bids.rules.signed import BidTerms
 from deployments.placement.bids.services.bid_terms import resolve_public_hosts
-from deployments.placement.bids.services.rounds import can_change_parts
 from deployments.remote.rules.desired_state import choose_desired_to_send
 from deployments.remote.rules.leases import compute_lease_slack
 from deployments.remote.rules.offline import merge_offline_limits
 from deployments.remote.rules.parts import derive_requested_part_state, starts_new_work
 from deployments.remote.services.routing import resolve_reported_host
-from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.rules.states import RESTORED_BY_NODE, Desired, PartState, Resume, awaits_resume
-from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble.model import FREE, FREE_DISK_SINCE
+from deployments.rules.states import Desired, PartState, awaits_resume
 from deployments.spec.ensemble.parts import build_address_variables
-from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
-from deployments.statements.availability import SiteDiscardsContainers, SiteDiscardsResults, SiteLimitsDisk
-from node.models import Node, Peer
-from node.peers.selectors.names import get_site_name
+from node.models import Node
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers.claims import build_unclaimed_filter
 
 STEP_TASK = "workers.tasks.sites.step"
-DESIRED_COLUMNS = ("epoch", "whole", "state", "generation", "observed_generation", "next_at")
+DESIRED_COLUMNS = ("epoch", "state", "generation", "observed_generation", "next_at")
 # The site has ended its job, and knows everything.
 SETTLED = Q(state=PartState.ENDED, observed_generation__gte=F("generation"))
+ENDING = (PartState.REVERTING, PartState.ENDED)
 LIVENESS_COLUMNS = ("heard_at", "lost_at", "left_at", "stop_asked_at", "tries", "problem")
 
 
 def open_remote_parts(
     deployment: Deployment, winners: Mapping[str, Bid], rows: Sequence[Allocation], now: datetime
 ) -> None:
-    """Have the sites of the winning bids commit the new instances `rows`.
-
-    Raise Refusal if one of them has a part already, and cannot change it.
-    """
+    """Have the sites of the winning bids commit the new instances `rows`."""
     sites = {bid.node.site: bid for bid in winners.values()}
     for site, bid in sites.items():
-        initial = {"epoch": deployment.attempt, "whole": not can_change_parts(site)}
-        part, new = Part.objects.get_or_create(deployment=deployment, site=site, defaults=initial)
-        # A site that has never reported may have a job of a later round, which a restored backup does not know.
-        if part.state == PartState.ENDED and (initial["whole"] or not part.sequence):
-            Part.objects.filter(pk=part.pk).update(**initial)
-        elif not new and part.whole and initial["whole"]:
-            raise Refusal("part_is_whole", f"{get_site_name(site)} cannot take a second part", status=409)
-        # Work with `redeploy` keeps the usual lease, as its owner counts on that time. A lease never gets shorter.
-        quick = initial["whole"] or any(
-            load_version_allocations(row.version_id)[row.name].redeploy for row in rows
+        part, _ = Part.objects.get_or_create(
+            deployment=deployment, site=site, defaults={"epoch": deployment.attempt}
         )
+        # A site that has never reported may have a job of a later round, which a restored backup does not know.
+        if part.state == PartState.ENDED and not part.sequence:
+            Part.objects.filter(pk=part.pk).update(epoch=deployment.attempt)
+        # Work with `redeploy` keeps the usual lease, as its owner counts on that time. A lease never gets shorter.
+        quick = any(load_version_allocations(row.version_id)[row.name].redeploy for row in rows)
         if not quick and (slack := compute_lease_slack(bid.created_at - bid.request.created_at)) > part.slack:
             Part.objects.filter(pk=part.pk).update(slack=slack)
         terms = (
@@ -91,9 +78,6 @@ def push_desired_to_parts(
             part.left_at = None
         part.state, part.next_at = derive_requested_part_state(state, desired), now
         part.generation += 1
-        part.whole = part.whole and not can_change_parts(part.site)
-        if part.whole and part.state == PartState.ENDED:
-            part.observed_generation = part.generation  # it has let everything go
         part.save(update_fields=[*DESIRED_COLUMNS, *LIVENESS_COLUMNS])
         if rows is not None:
             rows.filter(node__site=part.site).update(generation=part.generation)
@@ -102,10 +86,7 @@ def push_desired_to_parts(
 
 def resend_parts(deployment: Deployment, sites: Collection[str], now: datetime) -> None:
     """Send these sites their parts again, because the plan of the network has changed. No wish changes with it."""
-    final_states = (PartState.REFUSED, PartState.REVERTING, PartState.ENDED)
-    for part in (
-        deployment.parts.filter(site__in=sites, whole=False).exclude(state__in=final_states) if sites else ()
-    ):
+    for part in deployment.parts.filter(site__in=sites).exclude(state__in=ENDING) if sites else ():
         # A site that does not answer is not asked more often for that.
         next_at = part.next_at if part.tries else now
         next_generation = part.generation + 1
@@ -189,40 +170,6 @@ def list_site_machines(deployment: Deployment, site: str) -> tuple[str, ...]:
     """Return the names of the machines of another site on which a deployment has or had instances."""
     names = deployment.instances.filter(node__site=site).values_list("node__name", flat=True)
     return tuple(names.order_by("node__name").distinct())
-
-
-def warn_of_unkept_containers(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Say on the timeline if a site of an earlier release runs containers that should keep their files."""
-    names: dict[str, list[str]] = {}
-    for name, site, params in rows.exclude(node__site="").values_list(
-        "name", "node__site", "spec__execution__params"
-    ):
-        if KEEP in params or UNNAMED in params:
-            names.setdefault(site, []).append(name)
-    for peer in Peer.objects.filter(did__in=list(names)):
-        if not peer.has_min_release(KEEPING_SINCE):
-            event = SiteDiscardsContainers(str(peer), KEEPING_SINCE, tuple(names[peer.did]))
-            record_timeline_event(deployment, EventKind.NOTICE, event)
-
-
-def warn_of_fixed_disks(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Say on the timeline if a site of an earlier release limits a job to the disk that it reserves."""
-    jobs = rows.exclude(node__site="").filter(spec__resources__disk__limit=FREE)
-    for site, size in dict(jobs.values_list("node__site", "spec__resources__disk__size")).items():
-        peer = Peer.objects.filter(did=site).first()
-        if peer is not None and not peer.has_min_release(FREE_DISK_SINCE):
-            record_timeline_event(deployment, EventKind.NOTICE, SiteLimitsDisk(str(peer), size))
-
-
-def warn_of_lost_results(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
-    """Say on the timeline if a site of an earlier release runs a job that should keep its results."""
-    jobs = (
-        rows.exclude(node__site="").filter(spec__results__isnull=False).exclude(resume__in=RESTORED_BY_NODE)
-    )
-    for name, version_id, site, resume in jobs.values_list("name", "version", "node__site", "resume"):
-        if load_version_allocations(version_id)[name].resumes_from_results:
-            event = SiteDiscardsResults(get_site_name(site), Resume(resume) if resume else None)
-            record_timeline_event(deployment, EventKind.NOTICE, event)
 
 
 def build_address_environment(deployment: Deployment) -> dict[str, str]:

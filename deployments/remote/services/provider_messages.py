@@ -54,19 +54,15 @@ def receive_job_report(did: str, report: JobState, now: datetime) -> str:
         part = deployment.parts.filter(site=did, epoch=report.epoch).first()
         if part is None:
             return f"round {report.epoch} of {ensemble} was not given to this site"
-        if part.whole and part.state == Part.State.WANTED:
-            return ""  # the answer to the commit is under way and says more
         unreached = bool(part.tries)  # taking the report forgets the tries
         apply_job_report(part, report, now)
         if deployment.unreconciled:
             enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
-        if part.state not in (Part.State.REVERTING, Part.State.ENDED, Part.State.REFUSED):
+        if part.state not in (Part.State.REVERTING, Part.State.ENDED):
             grant_ensemble_access(did, deployment.pk)
         elif report.status not in states.TERMINAL:
             # The part that is under way says which instances are retired, and only those finish their answers.
-            update_pending = (
-                part.state == Part.State.REVERTING and part.behind and not (part.whole or unreached)
-            )
+            update_pending = part.state == Part.State.REVERTING and part.behind and not unreached
             return "" if update_pending else f"round {report.epoch} of {ensemble} is over"
         elif part.state == Part.State.REVERTING:
             wake_part_sender(part)  # only the answer to this site's message ends the part

@@ -17,7 +17,6 @@ from django.utils import timezone
 from capabilities.rules.statements import PlainText, Statement
 from deployments.access.subnet.orchestrator import accept_site_subnet_reports
 from deployments.billing.cost.services.mirror import (
-    infer_legacy_spans,
     record_reported_spans,
     record_span_ends,
 )
@@ -145,17 +144,16 @@ def apply_job_report(part: Part, report: JobState, now: datetime) -> None:
 
 def _apply_generation(part: Part, report: JobState) -> None:
     part.sequence = report.sequence
-    part.whole = part.whole and report.generation is None
-    if report.generation is not None and report.generation > part.generation:
+    if report.generation > part.generation:
         # This site was restored from a backup, and counts on from there.
         part.generation = report.generation + 1
         wake_part_sender(part)
-    elif report.generation is not None and report.generation != part.observed_generation:
+    elif report.generation != part.observed_generation:
         part.observed_generation = report.generation
         mark_unreconciled(part.deployment)
         if not part.behind:
             part.state = derive_confirmed_part_state(PartState(part.state))
-    part.save(update_fields=["sequence", "whole", "generation", "observed_generation", "state"])
+    part.save(update_fields=["sequence", "generation", "observed_generation", "state"])
 
 
 def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None:
@@ -167,18 +165,15 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
     }
     names = {name for name, _ in rows}
     started, changed, ended, strays = [], False, False, False
-    job = JobReport(report.status, report.reason, report.lease_over)
+    job = JobReport(report.reason, report.lease_over)
     for instance_report in report.parse_instance_reports():
-        row = rows.pop(
-            (instance_report.name, part.epoch if instance_report.round is None else instance_report.round),
-            None,
-        )
+        row = rows.pop((instance_report.name, instance_report.round), None)
         if (
             row
             and _admit_report(part, row, instance_report)
             and (
                 observed := interpret_instance_report(
-                    _build_stored_instance(part, row, instance_report), instance_report, job, now
+                    _build_stored_instance(part, row, instance_report), instance_report, job
                 )
             )
         ):
@@ -198,7 +193,7 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
                 Allocation.objects.filter(pk=row.pk).update(pins=pins)
             if instance_report.progress_bar:
                 store_progress_bar(row, instance_report.progress_bar)
-            if instance_report.round is not None and row.status not in ALLOCATION_TERMINAL:
+            if row.status not in ALLOCATION_TERMINAL:
                 changed |= _store_ports(row, instance_report, now) | _store_blockers(
                     row, instance_report, names
                 )
@@ -213,8 +208,6 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
             changed = True
     if report.metered:
         record_reported_spans(part, report.metered, now)
-    elif changed and report.metered is None:
-        infer_legacy_spans(part, now)
     if report.span_ends:
         record_span_ends(part, report.span_ends)
     if strays and not part.behind:
@@ -300,7 +293,6 @@ def _build_stored_instance(part: Part, row: Allocation, report: RemoteInstanceRe
         status=row.status,
         attempt=row.attempt,
         reason=row.reason,
-        up_at=row.up_at,
         can_pause=serves
         and (is_resumed or load_version_allocations(row.version_id)[row.name].bound_to_machine),
         may_run_again=report.interruption is not Interruption.SITE_OFFLINE or _has_retries_left(row, report),
@@ -371,7 +363,7 @@ def _store_ports(row: Allocation, report: RemoteInstanceReport, now: datetime) -
     """Store the ports that the site has given. A commit with others than the ensemble asks for is not kept."""
     rows = Allocation.objects.filter(pk=row.pk)
     try:
-        ports = build_instance_ports(row, report.ports)
+        ports = _build_instance_ports(row, report.ports)
     except (LookupError, ValueError):
         if row.desired == Desired.HOLD:
             write_off_allocations(
@@ -391,7 +383,7 @@ def _store_blockers(row: Allocation, report: RemoteInstanceReport, names: set[st
     )
 
 
-def build_instance_ports(row: Allocation, public: Iterable[int]) -> list[GivenPort]:
+def _build_instance_ports(row: Allocation, public: Iterable[int]) -> list[GivenPort]:
     """Return the ports of an instance with these public numbers; raise LookupError or ValueError if they do not fit."""
     return assign_ports(load_version_ensemble(row.version_id).nodes[row.ensemble_node], row.name, public)
 

@@ -53,15 +53,14 @@ class OutgoingJobReport:
 
 def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
     """Return the report on a job. Call it with the deployment's row locked."""
-    instances = (
-        deployment.instances.filter(round=job.epoch) if job.whole else list_reportable_instances(deployment)
+    rows = list(
+        list_reportable_instances(deployment).select_related("node").defer("spec").order_by("level", "pk")
     )
-    rows = list(instances.select_related("node").defer("spec").order_by("level", "pk"))
-    with_ports = {row.node for row in rows if row.ports and not job.whole}
+    with_ports = {row.node for row in rows if row.ports}
     hosts = resolve_public_hosts(with_ports) if with_ports else {}
     ending = deployment.stopping and deployment.status not in states.TERMINAL
-    metered = None if job.whole else list_spans_to_report(deployment.pk, job.site, len(rows))
-    has_ended_spans = any(end is not None for *_, end in metered or ())
+    metered = list_spans_to_report(deployment.pk, job.site, len(rows))
+    has_ended_spans = any(end is not None for *_, end in metered)
     state = JobState(
         ensemble_id=deployment.pk,
         epoch=job.epoch,
@@ -71,8 +70,8 @@ def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
         status=states.SHUTTING_DOWN if ending else deployment.status,
         reason=deployment.reason,
         lease_over=job.lapsed,
-        generation=None if job.whole else job.generation,
-        allocations=[_build_instance_report(row, job, hosts.get(row.node_id, "")).document() for row in rows],
+        generation=job.generation,
+        allocations=[_build_instance_report(row, hosts.get(row.node_id, "")).document() for row in rows],
         network=collect_router_reports(deployment, job),
         metered=metered,
         span_ends=(list_span_ends_to_report(deployment.pk) or None) if has_ended_spans else None,
@@ -80,14 +79,14 @@ def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
     return OutgoingJobReport(job, state)
 
 
-def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstanceReport:
+def _build_instance_report(row: Allocation, host: str) -> RemoteInstanceReport:
     observed = ObservedState(**{name: getattr(row, name) for name in COLUMNS})
     if row.restart_why and not row.progress:
         observed = replace(observed, progress=f"restarting: {row.restart_why}"[:120])
     return RemoteInstanceReport(
         name=row.name,
         node=row.ensemble_node,
-        round=None if job.whole else row.round,
+        round=row.round,
         observed=observed,
         node_lost=find_offline_time(row.node) is not None,
         wanted=row.desired in states.WANTED,

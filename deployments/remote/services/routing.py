@@ -16,7 +16,6 @@ from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.allocation_messages import OfAllocation
-from deployments.remote.rules.parts import format_wire_instance_name
 from deployments.rules.paths import build_allocation_path, build_ensemble_path
 from deployments.selectors import build_instance_id_filter
 from node.actors.rules.envelope import Payload
@@ -58,8 +57,7 @@ def resolve_reported_host(site: str, reported_host: str) -> str:
 
 def build_instance_reference(allocation: Allocation, agreement: Part | Job) -> OfAllocation:
     """Return the members with which a message names an instance of a part or job."""
-    name = format_wire_instance_name(str(allocation), allocation.round, whole=agreement.whole)
-    return OfAllocation(epoch=agreement.epoch, alloc_name=name)
+    return OfAllocation(epoch=agreement.epoch, alloc_name=f"{allocation}~{allocation.round}")
 
 
 def route_to_allocation(

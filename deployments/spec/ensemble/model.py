@@ -44,7 +44,7 @@ from deployments.spec.ensemble.fields.lifetime import (
 from deployments.spec.ensemble.fields.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
 from deployments.spec.ensemble.fields.reader import FieldReader
 from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
-from deployments.spec.ensemble.fields.resources import FREE, FREE_DISK_SINCE, LIMIT, OFFER, ResourceSpec
+from deployments.spec.ensemble.fields.resources import FREE, LIMIT, OFFER, ResourceSpec
 from deployments.spec.ensemble.fields.root_fields import ContractSpec, EdgeSpec, SupervisorSpec
 from deployments.spec.ensemble.fields.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.spec.ensemble.fields.volumes import VolumeSpec
@@ -72,7 +72,6 @@ __all__ = [
     "KEEP",
     "KeySpec",
     "FREE",
-    "FREE_DISK_SINCE",
     "LIMIT",
     "LocationSpec",
     "MAY_COMPLETE",

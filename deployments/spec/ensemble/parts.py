@@ -7,23 +7,14 @@ from dataclasses import replace
 from typing import Any
 
 from capabilities.rules.variables import parse_variables
-from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.graph import map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
-    END,
-    FREE_DISK_SINCE,
-    IMAGE,
-    KEEP,
-    NONE,
     REDEPLOY,
-    RETRIES_MAX,
     AllocationSpec,
     Ensemble,
     SupervisorSpec,
     Timing,
 )
-from deployments.spec.ensemble.replica_expansion import deduplicate_public_ports
-from deployments.spec.ensemble.workload.model import KEEPING_SINCE
 from node.machine.rules.binding import is_loopback
 
 
@@ -32,7 +23,7 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
     between ensemble nodes, for which the orchestrator waits, and backups, moves, sleep and scaling, which it carries
-    out. Earlier releases do not know `shared`, which only silences a warning. For a provider, `restore` is `redeploy`.
+    out. `shared` only silences a warning here. For a provider, `restore` is `redeploy`.
     """
     nodes = {
         name: replace(
@@ -52,6 +43,7 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
             backup=None,
             autoscale=None,
             move_after_ns=0,
+            fresh_results=False,
             volumes=tuple(replace(volume, shared=False) for volume in spec.volumes),
         )
         for name, spec in ensemble.allocations.items()
@@ -78,55 +70,6 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
         sleep_after_ns=None,
         timing=Timing(),
     )
-
-
-def downgrade_for_release(ensemble: Ensemble, version: str) -> Ensemble:
-    """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
-
-    Releases before 0.6 limit a job to the disk that it reserves.
-
-    Releases before 0.3 keep neither containers nor unnamed volumes, and have no load balancers. They follow
-    `depends_on` alone, and get no ensemble whose `wait_for` is known to let something start sooner.
-
-    Release 0.1 treats every end of a service as a failure and would restart a service that has succeeded again and
-    again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
-    allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
-    """
-    if any(spec.fresh_results for spec in ensemble.allocations.values()):  # only the orchestrator reads it
-        specs = {name: replace(spec, fresh_results=False) for name, spec in ensemble.allocations.items()}
-        ensemble = replace(ensemble, allocations=specs)
-    if not is_version_at_least(version, FREE_DISK_SINCE):
-        specs = {
-            name: replace(spec, resources=spec.resources.without_free_disk())
-            for name, spec in ensemble.allocations.items()
-        }
-        ensemble = replace(ensemble, allocations=specs)
-    if not is_version_at_least(version, KEEPING_SINCE):
-        specs = {name: _downgrade_before_0_3(spec) for name, spec in ensemble.allocations.items()}
-        nodes = {
-            name: replace(node, ports=deduplicate_public_ports(node.ports, specs))
-            for name, node in ensemble.nodes.items()
-        }
-        ensemble = replace(ensemble, allocations=specs, nodes=nodes)
-    if is_version_at_least(version, "0.2.0"):
-        return ensemble
-    changed = {}
-    for name, spec in ensemble.allocations.items():
-        kind = "task" if spec.workload.restart_policy == "on-failure" else spec.type
-        check = spec.healthcheck
-        if check is not None and check.type in (IMAGE, NONE):
-            check = None
-        elif check is not None and check.on_unhealthy == KEEP:
-            check = replace(check, on_unhealthy=END, retries=RETRIES_MAX)
-        changed[name] = replace(spec, type=kind, healthcheck=check)
-    return replace(ensemble, allocations=changed)
-
-
-def _downgrade_before_0_3(spec: AllocationSpec) -> AllocationSpec:
-    undated = tuple(replace(file, modified="") for file in spec.workload.files)
-    workload = replace(spec.workload, keep_container=None, unnamed_volumes=(), files=undated)
-    spec = replace(spec, volumes=tuple(replace(volume, stands_for="") for volume in spec.volumes))
-    return replace(spec, workload=workload, copy_of="", update=None, rollback=None, revision="", wait_for={})
 
 
 def _restrict_supervisor(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:

@@ -28,11 +28,8 @@ from deployments.services.timeline import record_timeline_event
 from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.volume.disk_limits import DiskLimit
 from node.machine.rules.quantities import format_byte_size
-from node.models import Peer
 from node.selectors import local_node
 
-# The first release that takes snapshots for other sites.
-SNAPSHOTS_SINCE: Final = "0.6.0"
 COPIES_KEPT: Final = 2
 NO_SPACE: Final = "no_space_for_copy"
 # The code of the timeline event about results that cannot be copied.
@@ -52,13 +49,8 @@ def iter_jobs_to_copy() -> Iterator[Allocation]:
     offline = {work.instance.pk for work in find_offline_work(instances)}
     for instance in instances.exclude(pk__in=offline).select_related("node").defer("spec"):
         wanted = load_version_allocations(instance.version_id)[instance.name]
-        if wanted.resumes_from_results and takes_snapshots(instance.node.site):
+        if wanted.resumes_from_results:
             yield instance
-
-
-def takes_snapshots(site: str) -> bool:
-    """Return whether a site's release takes snapshots. The empty name is this site."""
-    return not site or any(peer.has_min_release(SNAPSHOTS_SINCE) for peer in Peer.objects.filter(did=site))
 
 
 def require_running_attempt(allocation_id: str, attempt: int) -> None:

@@ -30,8 +30,6 @@ from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.sending import list_peer_addresses
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
-# The first release whose sites send and receive volumes.
-COPY_SINCE: Final = "0.3.0"
 COPY: Final = "workers.tasks.transfers.copy"
 FINISH: Final = "workers.tasks.transfers.finish"
 
@@ -133,10 +131,6 @@ def require_transfer_support(node: Node) -> None:
     peer = Peer.objects.filter(did=node.site).first()
     if peer is None:
         raise Refusal("not_found", f"the site of {node.name} is no longer known", status=409)
-    if not peer.has_min_release(COPY_SINCE):
-        runs = f"release {peer.version}" if peer.version else "an earlier release"
-        text = f"{peer} runs {runs}, which can neither send nor receive volumes: {COPY_SINCE} can"
-        raise Refusal("older_release", text, status=409)
     if (addresses := list_peer_addresses(peer)) and all(map(is_multiaddr, addresses)):
         raise build_no_stream_refusal(str(peer))
 

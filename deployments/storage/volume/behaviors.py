@@ -160,7 +160,7 @@ def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse
 def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
     """Say whose volume on another site one is that several people used, or whose owner is unknown.
 
-    With `Node`, this also names a volume that this site does not list, because its provider runs an earlier release.
+    With `Node`, this also names a volume that this site does not list.
     """
     if not can_see_all_deployments(call.invoker):
         detail = "only an administrator or an operator says whose a volume is"

@@ -67,7 +67,6 @@ class VolumeDownload:
         command += (f"--include={pattern}" for pattern in self.include)
         environment = list(self.environment)
         if self.overwrite:
-            # The program of release 0.4 would refuse an unknown option.
             environment.append("FETCH_OVERWRITE=1")
         if self.secret:
             environment.append(f"FETCH_SECRET=${{secret:{self.secret}}}")

@@ -10,7 +10,6 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.rules.storage_consumers import StorageConsumers
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME
-from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from deployments.storage.volume.selectors import collect_volume_references
 from node.machine.signals import capacity_freed
 from node.models import Volume
@@ -31,16 +30,13 @@ def require_non_dataset_volume(row: Volume) -> None:
 
 
 def delete_volume(row: Volume, caller: Identity | None = None) -> None:
-    """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
+    """Delete a volume; a worker removes its files. Raise Refusal while it is in use.
 
     A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
     The refusal names only allocations that `caller` may see.
     """
     node = row.node
     require_non_dataset_volume(row)
-    if reason := explain_legacy_volume_site(node):
-        hint = f"its operator can delete it there: {DMS} volumes delete {row.stored_as}"
-        raise Refusal("older_release", reason, status=409, hint=hint)
     if copying := (row.transfers.all() | row.copied_by.all()).filter(state__in=TRANSFER_OPEN).first():
         text = f"volume {row.name} is being copied to {copying.target.name}"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volumes cancel {copying.pk} ends that")

@@ -113,7 +113,7 @@ def _claim_volume(
             status=409,
             hint=f"{DMS} stop {reused.deployment_key[:8]} ends it; the volume stays",
         )
-    # A site of an earlier release does not say which of its people a job belongs to.
+    # A job without a person could belong to anybody of its site.
     if reused is None and inherit and (deployment.person or not deployment.site):
         reused = next((row for row in rows if row.deployment_key not in running), None)
     taken = {row.name for row in rows}

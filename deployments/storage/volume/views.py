@@ -15,7 +15,6 @@ from capabilities.people.services import list_team_ids
 from capabilities.services import can_see_all_deployments
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.services import explain_copy_blocker
-from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from deployments.storage.volume.selectors import (
     collect_volume_references,
     find_volume_refusal,
@@ -88,26 +87,19 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
-    legacy_reason, decides = (
-        explain_legacy_volume_site(volume.node),
-        can_see_all_deployments(identity) and invocation.can_invoke(identity, ASSIGN),
-    )
+    decides = can_see_all_deployments(identity) and invocation.can_invoke(identity, ASSIGN)
     users = collect_volume_references([volume], identity)[volume.pk]
     context = {
         "volume": volume,
         "users": users,
         "mounts": list_volume_mounts(volume, users.allocations),
         "quota": load_disk_quota(volume.owner),
-        "may_delete": invocation.can_invoke(identity, DELETE)
-        and not legacy_reason
-        and (decides or not volume.disputed),
+        "may_delete": invocation.can_invoke(identity, DELETE) and (decides or not volume.disputed),
         "may_files": find_volume_refusal(identity, volume.pk) is None
-        and not legacy_reason
         and not (volume.missing_at or volume.incoming_at),
         "internal": volume.name in MANAGED_VOLUMES,
         "may_mount": invocation.can_invoke(identity, DEPLOY)
         and list_mountable_volumes(identity).filter(pk=pk).exists(),
-        "only_listed": legacy_reason,
         "own": can_manage_volume_backups(identity, volume),
         "backup": volume.snapshots.first(),
         "people": _list_possible_owners(volume) if decides and volume.node.site else (),

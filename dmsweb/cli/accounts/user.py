@@ -95,7 +95,7 @@ def listing(session: Session) -> None:
 
 
 def _format_role(account: Mapping[str, Any]) -> str:
-    """Return the role, marked if it gives no rights. Sites before release 0.6 do not say that."""
+    """Return the role, marked if it gives no rights."""
     lapse = account.get("RoleLapse")
     return f"{account['Role']} ({lapse})" if lapse else str(account["Role"])
 

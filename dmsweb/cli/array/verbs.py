@@ -138,8 +138,7 @@ def retry(
     gpu: str | None,
     **size: float | None,
 ) -> None:
-    gpus = int(gpu) if gpu and len(gpu) <= 2 and gpu.isdigit() else gpu  # earlier releases take only a number
-    overrides = {field: value for field, value in {**size, "GPUs": gpus}.items() if value is not None}
+    overrides = {field: value for field, value in {**size, "GPUs": gpu}.items() if value is not None}
     response = call_with_price_confirmation(
         session, "/dms/node/deployment/array/retry", {"ID": name, **overrides}, yes=yes
     )

@@ -67,7 +67,7 @@ def move(
         "Nodes": list(nodes),
         "DeadlineSeconds": deadline,
     }
-    if from_copy:  # an earlier release refuses the field
+    if from_copy:
         request["FromCopy"] = True
     route = session.call(MOVE, request | {"DryRun": True})
     key = route["ID"]

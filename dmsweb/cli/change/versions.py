@@ -127,7 +127,6 @@ def cancel_update_if_active(session: Session, deployment: str, wait: bool, timeo
         if refusal.status != 403:
             raise
         return False  # some tokens may only shut down
-    # Releases before 0.3 have no updates.
     if not document.get("update"):
         return False
     key = document["id"]

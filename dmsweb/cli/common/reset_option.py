@@ -22,7 +22,7 @@ reset_option = click.option(
 def build_reset_fields(
     resets: Collection[str], *, on: str, own_machines: bool, max_runtime: float | None
 ) -> dict[str, object]:
-    """Return the fields of a request for `--reset`. Unused ones are left out, because older sites refuse them."""
+    """Return the fields of a request for `--reset`."""
     for option, value in {"on": on, OWN_MACHINES: own_machines, "max-runtime": max_runtime}.items():
         if value and option in resets:
             raise click.UsageError(f"give either --{option} or --reset {option}")

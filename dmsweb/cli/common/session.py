@@ -292,8 +292,5 @@ target_node_option = click.option(
 
 
 def build_node_request(node: str, payload: Mapping[str, object] | None = None) -> dict[str, object]:
-    """Return the request `payload` for a node of the site.
-
-    A request for the host node gets no `Node` member, so that sites of earlier releases accept it, too.
-    """
+    """Return the request `payload` for a node of the site. The host node needs no `Node` member."""
     return {**(payload or {}), **({"Node": node} if node else {})}

@@ -28,7 +28,7 @@ from dmsweb.cli.deployment.project import (
 from dmsweb.cli.deployment.services import deployment_services_argument, resolve_replica_names
 from dmsweb.cli.deployment.waiting import fetch_event_count, wait_and_report_outcome
 from dmsweb.client import answers
-from dmsweb.client.instances import UNENDED, fetch_instances
+from dmsweb.client.instances import UNENDED
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.waiting import watch_site
 from node.machine.rules.quantities import format_byte_size
@@ -50,7 +50,7 @@ grace_option = click.option(
 
 
 def _build_grace_field(grace: float | None) -> dict[str, float]:
-    """Return the member for `--grace`. Sites before release 0.4 refuse it."""
+    """Return the member for `--grace`."""
     return {} if grace is None else {"GraceSeconds": grace}
 
 
@@ -137,7 +137,6 @@ def _describe_stop_outcome(response: answers.DeploymentStatusResponse) -> str:
         "completed": "has finished before it was stopped",
         "failed": "has failed; nothing of it runs any more",
     }
-    # Release 0.1 does not send the outcome.
     outcome = response.get("Outcome") or "stopped"
     return phrases.get(outcome, f"is {get_state_label(outcome).lower()}")
 
@@ -307,8 +306,8 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
     payload: dict[str, object] = {"ID": deployment}
     if len(names) > 1:
         payload["AllocationNames"] = names
-    elif names or _has_single_allocation(session, deployment):
-        payload["AllocationName"] = "".join(names)
+    elif names:
+        payload["AllocationName"] = names[0]
     else:
         payload["All"] = True
     event_offset = fetch_event_count(session, session.deployment(deployment)["id"]) if wait else 0
@@ -333,13 +332,6 @@ def _warn_about_unchanged_files(session: Session, deployment: str) -> None:
         if any(spec["execution"].get("params", {}).get("files") for spec in specs):
             command = "apply" if session.project is None else "compose up -d"
             session.output.log(f"mounted files stay as they were deployed; {DMS} {command} brings your edits")
-
-
-def _has_single_allocation(session: Session, deployment: str) -> bool:
-    """Return whether a deployment has one allocation, which sites of earlier releases can restart, too."""
-    with suppress_missing_or_forbidden():
-        return len(fetch_instances(session, session.deployment(deployment)["id"])) == 1
-    return False
 
 
 def _format_service_name(session: Session, deployment: str, allocation: str) -> str:
@@ -432,7 +424,7 @@ def start(
         "ID": deployment,
         "AllocationNames": resolve_replica_names(session, deployment, services),
     }
-    if resume is not None:  # an earlier release refuses the field
+    if resume is not None:
         payload["Resume"] = resume
     response = call_with_price_confirmation(session, "/dms/node/deployment/start", payload, yes=yes)
     name, started = (

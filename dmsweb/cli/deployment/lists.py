@@ -187,7 +187,7 @@ def get(
 
 
 def _build_allocation_cells(item: answers.Allocation) -> dict[str, str]:
-    """Return the cells of an allocation. Sites of earlier releases do not send all members."""
+    """Return the cells of an allocation."""
     size = item.get("kept_bytes")
     return {
         "name": item["name"] + format_round_suffix(item),

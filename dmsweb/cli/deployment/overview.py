@@ -25,7 +25,7 @@ quiet_option = click.option("--quiet", "-q", is_flag=True, help="Print only the 
 
 
 def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
-    """Return a deployment's cell for each column. Sites of earlier releases do not send all members."""
+    """Return a deployment's cell for each column."""
     needed = deployment.get("needed")
     notes = (
         f"place {deployment['queue_place']} in the queue" if deployment.get("queue_place") else "",
@@ -95,15 +95,15 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
 
 
 def _fetch_sleeping_deployments(session: Session) -> list[answers.Deployment]:
-    """Return the deployments that only look ended. A site of an earlier release ignores the filter."""
+    """Return the deployments that only look ended."""
     page = session.get(
         "/deployments/", limit=MAX_LISTED, status__in=",".join(sorted(TERMINAL)), asleep_at__isnull="false"
     )
-    return [deployment for deployment in page["items"] if deployment.get("asleep_at")]
+    return page["items"]
 
 
 def _fetch_arrays(session: Session, *, ended: bool) -> list[answers.ArrayView]:
-    """Return the newest arrays. Sites of earlier releases have none, and some tokens may not list them."""
+    """Return the newest arrays. Some tokens may not list them."""
     with suppress_missing_or_forbidden():
         return session.call(LIST, {"Running": not ended, "Limit": NEWEST_LIMIT})["Arrays"]
     return []

@@ -13,7 +13,7 @@ from node.pages.rules.formats import format_time_span
 
 
 def fetch_periods(session: Session, deployment: answers.DeploymentDetail) -> answers.JobPeriods | None:
-    """Return the periods of a job. Other deployments have none, and neither has a site before release 0.6."""
+    """Return the periods of a job. Other deployments have none."""
     periods: answers.JobPeriods | None = None
     if deployment["only_tasks"]:
         with suppress_missing_or_forbidden():

@@ -168,7 +168,7 @@ def _print_actions(out: Output, actions: list[answers.PlannedAction]) -> None:
 
 
 def _print_plan(out: Output, response: answers.PlanResponse) -> None:
-    _print_actions(out, response.get("actions", []))  # releases before 0.3 name none
+    _print_actions(out, response.get("actions", []))
     if response["placeable"]:
         rows = [
             [
@@ -189,7 +189,6 @@ def _print_plan(out: Output, response: answers.PlanResponse) -> None:
             text for item in response["placements"] for text in item.get("conditions", ())
         ):
             out.print_line(condition)
-        # Release 0.1 names no price.
         if price := response.get("price", {}).get("words"):
             out.print_line(f"price: {price}")
     else:

@@ -179,7 +179,6 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         if progress := document.get("progress"):
             parts = (progress["description"], progress["words"], progress["postfix"])
             out.print_line(f"progress: {' · '.join(filter(None, parts))}")
-        # Release 0.1 names no price.
         if price := document.get("price", {}).get("words"):
             out.print_line(f"price: {price}")
         for publication in document.get("public", ()):

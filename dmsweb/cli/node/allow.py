@@ -47,7 +47,7 @@ def allow(
         behavior = "withdraw" if withdraw else "give"
         first, *others = parse_allowance_arguments([name, *path])
         payload = {"Allowance": first[0], "Path": first[1], "For": list(whom)}
-        if others:  # sites before release 0.3 refuse the member
+        if others:
             payload["More"] = [" ".join(allowance).strip() for allowance in others]
     response: answers.AllowancesResponse = session.call(
         f"/dms/allowance/{behavior}", build_node_request(node, payload)

@@ -93,7 +93,7 @@ def _ask_for_consent(session: Session) -> str | None:
     try:
         status = session.call("/dms/site/connection/get")
     except Refusal as refusal:
-        if refusal.status in (403, 404):  # the caller is no administrator, or the site has an earlier release
+        if refusal.status == 403:  # the caller is no administrator
             return None
         raise
     if status["Mode"]:

@@ -70,7 +70,6 @@ def lending(
         raise click.UsageError("give either --for or --until")
     if until:
         duration_s = count_seconds_until(until.time(), datetime.now())
-    # Sites of earlier releases refuse fields that they do not know.
     options = {
         name: value for name, value in {"Now": evict, "ForSeconds": duration_s, "Node": node}.items() if value
     }

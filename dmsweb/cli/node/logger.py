@@ -53,7 +53,7 @@ def logger(
             out.print_line(
                 f"every {status['interval']} s, {key}; {status['sent']} sent, {status['dropped']} dropped"
             )
-        if status.get("refused"):  # a site of an earlier release does not send it
+        if status.get("refused"):
             out.print_line(
                 f"the server refused {status['refused']} of the dropped lines: {status['refusal']}"
             )

@@ -164,7 +164,6 @@ def resources(session: Session, node: str) -> None:
 
     def render(out: Output) -> None:
         names = ("onboarded", "committed", "allocated", *STORED, "free", "used_by_others")
-        # A site of an earlier release does not send all of them.
         out.print_table(
             build_resources_table(
                 (name.replace("_", " "), ledger[name]) for name in names if ledger.get(name)

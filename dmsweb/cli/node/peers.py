@@ -40,7 +40,6 @@ def listing(peer: answers.PeerEntry) -> Cells:
 
 
 def _describe_transport(peer: answers.PeerEntry) -> str:
-    # A site of an earlier release sends no path.
     return ", ".join(filter(None, (peer["via"], peer.get("path"))))
 
 
@@ -219,7 +218,6 @@ def invite(
             raise click.UsageError(
                 "--connect is for other sites; a worker or a host connects to the database"
             )
-        # A site of an earlier release refuses a member that it does not know.
         invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
         if host:
             from dmsweb.cli.node.hosts import wait_for_leader

@@ -100,7 +100,6 @@ def _build_machine_row(site: answers.PoolSite, machine: answers.PoolMachine) -> 
 
 
 def _describe_gpus(kind: answers.PoolGpus) -> str:
-    # A site of an earlier release sends only the memory.
     details = {
         "{} GiB": kind["VRAMBytes"] and format_gib(kind["VRAMBytes"]),
         "driver {}": kind.get("Driver"),

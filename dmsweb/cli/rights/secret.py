@@ -30,7 +30,7 @@ def format_secret_users(users: Sequence[answers.SecretUser]) -> str:
 
 
 def _format_kind_prefix(user: answers.SecretUser) -> str:
-    """Return the words before the name of a user that is no deployment. Earlier releases name only deployments."""
+    """Return the words before the name of a user that is no deployment."""
     return "" if user.get("Kind", "deployment") == "deployment" else f"the {user['Kind']} "
 
 
@@ -58,14 +58,9 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
 
     def render(out: Output) -> None:
         out.print_line(f"{response['Name']} is {'stored' if response['New'] else 'changed'}")
-        restarted, refused = response["Restarted"], response["NotRestarted"]
-        if restarts := response.get("Restarts"):  # sites before 0.6 have only the two lists above
-            restarted = [entry["Name"] for entry in restarts if not entry["Problem"]]
-            refused = [f"{entry['Name']}: {entry['Problem']}" for entry in restarts if entry["Problem"]]
-        for service in restarted:
-            out.print_line(f"restarting {service}")
-        for service in refused:
-            out.print_line(f"not restarted: {service}")
+        for entry in response["Restarts"]:
+            name, problem = entry["Name"], entry["Problem"]
+            out.print_line(f"not restarted: {name}: {problem}" if problem else f"restarting {name}")
         deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
         if deployments and not restart and not response["New"]:
             out.print_line(

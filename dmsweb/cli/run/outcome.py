@@ -18,7 +18,7 @@ BY_SIGNAL = 128
 
 
 def was_stopped(deployment: DeploymentSummary) -> bool:
-    """Return whether somebody has ended the job before it finished. Release 0.1 sends no outcome."""
+    """Return whether somebody has ended the job before it finished."""
     return deployment.get("outcome") in (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
 
 

@@ -470,7 +470,7 @@ def _build_one_off_fields(task: SingleTask) -> dict[str, Any]:
         "Results": list(task.results),
         "Stdin": task.stdin,
         "Name": task.name,
-    } | ({"TTY": True} if task.tty else {})  # sites before release 0.4 refuse the member
+    } | ({"TTY": True} if task.tty else {})
 
 
 def _split_image_and_command(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:

@@ -54,8 +54,7 @@ def read_valid_ensemble_text(file: str, content: bytes | None = None, uploads: U
 def report_ensemble_warnings(session: SiteSession, file: str, text: str, *, strict: bool) -> list[Doubt]:
     """Report the warnings about an ensemble before any request to a site, and return them.
 
-    With `strict`, raise Refusal if there are any. The client decides this, because a site of an earlier release
-    knows no such option.
+    With `strict`, raise Refusal if there are any.
     """
     parsed = parse_ensemble(text)
     if strict:

@@ -11,7 +11,6 @@ from typing import Any, Self
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 from websockets.sync.client import connect
 
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.threaded_websockets import ThreadSafeConnection
 from deployments.spec.formats.archives import open_chunk_stream
@@ -38,16 +37,9 @@ class RemoteFileOperation:
     @classmethod
     def for_allocation(cls, session: SiteSession, deployment: str, action: str, path: str) -> Self:
         """Return work on a path in an allocation."""
-        try:
-            request = {"EnsembleID": deployment, "Command": [path], "Files": action}
-            ticket = session.call("/dms/node/allocation/exec", request)
-            return cls(session, ticket["Path"], ticket["AllocationID"])
-        except SiteRefusal as refusal:
-            if refusal.rejects_unknown_field("Files"):
-                detail = "the site runs an earlier release, which cannot copy files"
-                hint = f"{DMS} exec {deployment} -- tar c {path} | tar x"
-                raise Refusal("older_release", detail, hint=hint) from None
-            raise
+        request = {"EnsembleID": deployment, "Command": [path], "Files": action}
+        ticket = session.call("/dms/node/allocation/exec", request)
+        return cls(session, ticket["Path"], ticket["AllocationID"])
 
     def __enter__(self) -> Self:
         address, options = build_websocket_arguments(self._session.client, self._path)

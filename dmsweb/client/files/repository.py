@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.session import SiteSession
 
 FETCH: Final = "/dms/node/deployment/files/git"
@@ -35,13 +34,7 @@ def fetch_repository_on_site(
 ) -> FetchedRepository:
     """Let the site fetch the files of a repository for an upload, or for a Dockerfile, and name their commit."""
     field, value = ("Include", list(include)) if dockerfile is None else ("Dockerfile", dockerfile)
-    try:
-        response = session.call(FETCH, {"Address": address, field: value}, timeout_s=FETCH_S)
-    except SiteRefusal as refusal:
-        if not refusal.rejects_unknown_field(field):
-            raise
-        session.output.log(f"warning: {address}: the site's release leaves out none of its files")
-        response = session.call(FETCH, {"Address": address}, timeout_s=FETCH_S)
+    response = session.call(FETCH, {"Address": address, field: value}, timeout_s=FETCH_S)
     session.output.log(f"{address} is at commit {response['Commit'][:12]}")
     for text in response["LeftOut"]:
         session.output.log(f"{address}: left out: {text}")

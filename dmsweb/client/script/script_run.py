@@ -8,12 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import is_version_at_least
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
 from deployments.spec.ensemble.job_defaults import derive_job_name
-from deployments.spec.ensemble.workload.model import FEATURES_SINCE
-from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
+from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.python.images import VERSION_FILE
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results import ResultMapping
@@ -172,10 +169,3 @@ class ScriptRun:
         if is_other_spelling and path.is_relative_to(self.folder) and not self._is_script_alone:
             return option + equals + self._map_to_container(path) + ("/" if value.endswith("/") else "")
         return word
-
-
-def require_script_support(release: str) -> None:
-    """Refuse a site whose release would run the script without its packages."""
-    if release and not is_version_at_least(release, FEATURES_SINCE[PYTHON]):
-        detail = f"the site runs release {release}, and scripts need release {FEATURES_SINCE[PYTHON]}"
-        raise Refusal("site_too_old", detail, hint="upgrade the site, or run the script with an image")

@@ -42,5 +42,5 @@ def get_or_create_volume(session: SiteSession, selector: Mapping[str, object]) -
 
 
 def build_volume_selector(name: str, number: int | None, **more: str) -> dict[str, object]:
-    """Return the members that choose a volume. Empty ones are left out, so that earlier releases accept the rest."""
+    """Return the members that choose a volume. Empty ones are left out."""
     return {key: value for key, value in {"Name": name, "ID": number, **more}.items() if value}

@@ -4,8 +4,8 @@ A link is an address and, after the `#`, a part that browsers send to no server:
 may do on the other, until when, and a private key. The holder of the link signs with that key, once. The inviting site
 has signed all of that part.
 
-Sites of release 0.5 refuse unknown fields there, so the address of the inviter's iroh endpoint stands before the `#`.
-It needs no signature: whoever answers at that address must still sign with the inviting site's key.
+The address of the inviter's iroh endpoint stands before the `#`. It needs no signature: whoever answers at that address
+must still sign with the inviting site's key.
 """
 
 from __future__ import annotations

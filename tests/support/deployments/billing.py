@@ -74,7 +74,6 @@ class PartnerSite:
     def __post_init__(self) -> None:
         if not Peer.objects.filter(did=self.did).exists():
             upsert_peer(self.other.record(), Peer.Via.JOINED)
-        Peer.objects.filter(did=self.did).update(version="0.3.0")
 
     @property
     def did(self) -> str:

@@ -8,16 +8,20 @@ from typing import Any
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Deployment, Job
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.remote.messages import AllocateRequest, CommitRequest, CommitResponse, PartRequest
+from deployments.remote.messages import (
+    PartRequest,
+    WantedInstance,
+)
 from deployments.remote.rules.reports import RemoteInstanceReport
-from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
+from deployments.rules.states import Desired
 from deployments.rules.versions import extract_allocations
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
@@ -42,23 +46,51 @@ def commit(
     key: str = ID,
     now: datetime | None = None,
     **more: Any,
-) -> CommitResponse:
-    """Commit a whole job, as releases before 0.3 do."""
-    usual = {"nonce": epoch, "nodes": dict.fromkeys(tree["nodes"], node.peer_id)}
-    asked = CommitRequest(ensemble_id=key, epoch=epoch, ensemble=part(tree), **usual | more)
-    return jobs.build_commit_response(provider.commit_legacy_job(site, asked, now or timezone.now()))
+) -> Deployment:
+    """Ask this site to hold room for all allocations of a tree, in the round `epoch`."""
+    held = [
+        WantedInstance(name=name, round=epoch, peer=node.peer_id, desired=Desired.HOLD)
+        for ensemble_node in tree["nodes"].values()
+        for name in ensemble_node["allocations"]
+    ]
+    return _send_part(site, key, epoch, now, **{"instances": held, "ensemble": part(tree)} | more)
 
 
-def allocate(site: Identity, epoch: int = 1, *, now: datetime | None = None, **more: Any) -> None:
-    """Start a whole job."""
-    provider.start_legacy_job(
-        site, AllocateRequest(ensemble_id=ID, epoch=epoch, **more), now or timezone.now()
+def allocate(
+    site: Identity,
+    epoch: int = 1,
+    *,
+    key: str = ID,
+    now: datetime | None = None,
+    lease_s: float = 0,
+    **more: Any,
+) -> None:
+    """Ask this site to start what `commit` has held. With `lease_s`, the instances are leased."""
+    running = [
+        WantedInstance(
+            name=row.name, round=epoch, peer=row.node.peer_id, desired=Desired.RUN, leased=bool(lease_s)
+        )
+        for row in Allocation.objects.filter(deployment=key, round=epoch)
+    ]
+    _send_part(site, key, epoch, now, instances=running, lease_s=lease_s or NUMBERS.job_lease_s, **more)
+
+
+def _send_part(site: Identity, key: str, epoch: int, now: datetime | None, **fields: Any) -> Deployment:
+    generation = Job.objects.filter(pk=key).values_list("generation", flat=True).first() or 0
+    header = {
+        "ensemble_id": key,
+        "epoch": epoch,
+        "generation": generation + 1,
+        "lease_s": NUMBERS.job_lease_s,
+    }
+    return provider.accept_part_request(
+        site, PartRequest.model_validate(header | fields), now or timezone.now()
     )
 
 
 @dataclass
 class FakeOrchestrator:
-    """A site of this release. `wishes` has its wanted instances by name and round."""
+    """Another site. `wishes` has its wanted instances by name and round."""
 
     site: Identity
     node: Node
@@ -127,7 +159,7 @@ class FakeOrchestrator:
     def job(self) -> Deployment:
         return Deployment.objects.get(pk=self.key)
 
-    def report(self) -> dict[tuple[str, int | None], RemoteInstanceReport]:
+    def report(self) -> dict[tuple[str, int], RemoteInstanceReport]:
         return {
             (one.name, one.round): one
             for one in respond_with_job_report(self.key, timezone.now()).parse_instance_reports()

@@ -35,17 +35,6 @@ from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
-PORTS = {"one": [{"public": 20001, "private": 80, "protocol": "tcp"}]}
-# The releases of a site that knows only whole parts, and of one that can change them.
-WHOLE, CHANGING = "0.2.0", "0.3.0"
-whole_only = pytest.mark.parametrize("release", [WHOLE])
-
-
-@pytest.fixture(name="release", params=[WHOLE, CHANGING])
-def either_release(request: pytest.FixtureRequest) -> str:
-    """Let the tests of the module that imports this run with a provider of each release."""
-    return str(request.param)
-
 
 @dataclass
 class FakeJob:
@@ -82,8 +71,8 @@ class FakeJob:
 class FakeProvider:
     """Another site with one node, which bids for everything and does what it is told, unless a test says otherwise.
 
-    It answers the messages of every release. A wanted part counts as the step of a whole one that does the same:
-    `commit`, `allocate` or `revert`. Any other counts as `part`.
+    A wanted part is named by what it does: `commit` holds room, `allocate` starts, and `revert` stops everything. Any
+    other counts as `part`.
     """
 
     other: FakeSite = field(default_factory=FakeSite)
@@ -137,8 +126,6 @@ class FakeProvider:
         job.epoch = asked["Epoch"]
         if "Generation" in asked:
             job.take(asked)
-        elif word == "commit":
-            return {"Ports": PORTS, "Host": self.host, "Until": ""}
         return self.report(key)
 
     def bids(self, asked: dict[str, Any]) -> list[dict[str, Any]]:
@@ -194,15 +181,12 @@ class FakeProvider:
 
     def report(self, key: str, epoch: int = 0, **more: Any) -> dict[str, Any]:
         job, self.sequence = self.jobs[key], max(time.time_ns() // 1000, self.sequence + 1)
-        if job.generation:
-            rows = [self.instance(wish) for wish in job.instances.values()]
-            more = {"Generation": job.generation} | more
-        else:
-            rows = [self.row(name, status) for name, status in self.states.items()]
+        rows = [self.instance(wish) for wish in job.instances.values()]
         return {
             "EnsembleID": key,
             "Epoch": epoch or job.epoch,
             "Sequence": self.sequence,
+            "Generation": job.generation,
             "Status": self.status,
             "Reason": "",
             "LeaseOver": self.lapsed,

@@ -8,14 +8,12 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.engine.provider import commit_legacy_job, start_legacy_job
 from deployments.models import Bid, Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.remote.messages import AllocateRequest, CommitRequest
 from deployments.remote.services.received_requests import respond_to_bid_request
-from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Peer
 from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import allocate, commit
 
 NUMBERS = count(1)
 
@@ -51,14 +49,9 @@ def request_bid(guest: Identity, tree: dict[str, Any]) -> Bid:
 
 def commit_bid(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
     """Commit what was bid for, and start it with the variables that the guest's site tells."""
-    key, document = offer.request.ensemble_id, serialize_ensemble(factories.parse_or_refuse(tree)[0])
-    asked = CommitRequest(
-        ensemble_id=key, epoch=1, nonce=1, nodes={"here": offer.node.peer_id}, ensemble=document
-    )
-    commit_legacy_job(guest, asked, timezone.now())
-    start_legacy_job(
-        guest, AllocateRequest(ensemble_id=key, epoch=1, environment=environment), timezone.now()
-    )
+    key = offer.request.ensemble_id
+    commit(guest, offer.node, tree, key=key)
+    allocate(guest, key=key, environment=environment)
     return Deployment.objects.get(pk=key)
 
 

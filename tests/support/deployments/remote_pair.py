@@ -6,13 +6,8 @@ import pytest
 
 from deployments.models import Deployment
 from tests.support.deployments import factories
-from tests.support.deployments.fake_provider import CHANGING, FakeProvider, start_remote_deployment
+from tests.support.deployments.fake_provider import FakeProvider, start_remote_deployment
 from tests.support.node.messaging import LocalSite
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
 
 
 @pytest.fixture

@@ -91,9 +91,7 @@ def row(here: LocalSite, there: LogProvider) -> Allocation:
     Deployment.objects.filter(pk=deployment.pk).update(
         status=states.RUNNING, running_at=timezone.now(), attempt=3
     )
-    Part.objects.create(
-        deployment=deployment, site=there.did, epoch=3, whole=True, state=Part.State.ALLOCATED
-    )
+    Part.objects.create(deployment=deployment, site=there.did, epoch=3, state=Part.State.ALLOCATED)
     return create_instance_row(
         deployment, node, "here.one", round=3, status="running", attempt=1, execution_id="x-1"
     )

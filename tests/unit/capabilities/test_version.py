@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 from django.conf import settings
 
-from capabilities.rules.version import RELEASE, get_release_version, is_version_at_least
+from capabilities.rules.version import RELEASE, get_release_version, is_older_release
 from dmsweb.cli.main import cli
 from dmsweb.home import Home
 from dmsweb.launch import control
@@ -20,16 +20,15 @@ def test_api_status_and_cli_report_the_same_version(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("told", "wanted", "enough"),
+    ("reported", "is_older"),
     [
-        ("0.2.0", "0.2.0", True),
-        ("0.10.0", "0.9.0", True),
-        ("1.0.0-rc1", "0.2.0", True),
-        ("0.1.0", "0.2.0", False),
-        ("", "0.2.0", False),
-        ("the newest", "0.2.0", False),
-        ("\u0661.\u0662.\u0663", "0.2.0", False),
+        ("0.5.9", True),
+        ("0.6.0", False),
+        ("0.10.0", False),
+        ("1.0.0-rc1", False),
+        ("", False),
+        ("\u0660.\u0661.\u0660", False),
     ],
 )
-def test_missing_or_unparsable_version_counts_as_old(told, wanted, enough):
-    assert is_version_at_least(told, wanted) is enough
+def test_only_a_valid_and_lower_version_counts_as_older(reported, is_older):
+    assert is_older_release(reported, "0.6.0") is is_older

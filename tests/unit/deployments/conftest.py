@@ -10,7 +10,6 @@ import time_machine
 
 from capabilities.services import ensure_user_identity
 from dmsweb.accounts.services import create_user
-from node.models import Peer
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import FakeProvider, register_provider
@@ -28,17 +27,10 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalSite]:
 
 
 @pytest.fixture
-def release() -> str:
-    """The release that the played site has told; empty as long as it has told none."""
-    return ""
-
-
-@pytest.fixture
-def there(here: LocalSite, release: str) -> Iterator[FakeProvider]:
+def there(here: LocalSite) -> Iterator[FakeProvider]:
     provider = FakeProvider()
     with make_reachable(provider.other):
         register_provider(here, provider)
-        Peer.objects.update(version=release)
         yield provider
 
 

@@ -87,9 +87,9 @@ D: /dms/node/deployment/files/add /dms/node/deployment/files/complete /dms/node/
 D: /dms/node/deployment/secret/check /dms/node/deployment/secret/delete
 D: /dms/node/deployment/secret/list /dms/node/deployment/secret/set
 D: /dms/node/volume/delete /dms/node/volume/files /dms/node/image/delete /dms/node/image/pull
-A: /dms/deployment/allocate /dms/deployment/bid /dms/deployment/commit /dms/deployment/request
+A: /dms/deployment/bid /dms/deployment/request
 A: /dms/deployment/part /dms/deployment/constraint/edge /dms/ensemble/{id}/files /dms/ensemble/{id}/secrets
-A: /dms/deployment/revert /dms/ensemble/{id}/allocation/exec /dms/ensemble/{id}/allocation/open
+A: /dms/ensemble/{id}/allocation/exec /dms/ensemble/{id}/allocation/open
 A: /dms/ensemble/{id}/allocation/logs /dms/ensemble/{id}/allocation/results
 A: /dms/ensemble/{id}/allocation/results/chunks /dms/ensemble/{id}/allocation/results/snapshot
 A: /dms/ensemble/{id}/allocation/restart /dms/ensemble/{id}/allocation/shutdown

@@ -120,9 +120,9 @@ def test_generation_of_the_card_is_matched_before_the_pull(pc):
 
 
 @pytest.mark.parametrize(("wanted", "features"), [("A100:2", set()), ("24GB", {"gpu_minimums"})])
-def test_request_lists_the_features_that_earlier_releases_lack(wanted, features):
+def test_request_lists_its_features(wanted, features):
     ensemble, _ = factories.parse_or_refuse(make_job(wanted))
-    assert RequestedEnsemble.from_ensemble(ensemble).later_features == features
+    assert RequestedEnsemble.from_ensemble(ensemble).nodes[0].features == features
 
 
 def test_integrated_graphics_in_an_offer_of_0_4_is_used_only_when_named(pc):

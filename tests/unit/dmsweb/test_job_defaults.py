@@ -71,15 +71,6 @@ def test_job_may_use_what_is_idle_unless_it_names_the_amount(
         assert resources.ram_bytes == (1 << 30 if "ram" in amounts else 256 << 20)
 
 
-def test_site_of_an_earlier_release_gets_a_fixed_disk(
-    submitted: Any, caller: dict[str, str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    del caller["release"]
-    run_detached()
-    assert "disk" not in submitted().resources.details
-    assert "may write only 512MiB; --disk gives it more" in capsys.readouterr().err
-
-
 def test_callers_own_value_of_pythonunbuffered_wins(submitted: Any, tmp_path: Path) -> None:
     (tmp_path / "env").write_text("PYTHONUNBUFFERED=\n")
     for options in (["--env", "PYTHONUNBUFFERED="], ["--env-file", str(tmp_path / "env")]):

@@ -20,7 +20,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.services.sending import PeerRequest, ask_many
 from node.selectors import get_own_site_name
 from workers.streams.node import read_node_stream
-from workers.streams.site_download import STREAM_SINCE, read_download, request_download_ticket
+from workers.streams.site_download import read_download, request_download_ticket
 from workers.streams.stream_requests import Chunks
 
 logger = logging.getLogger(__name__)
@@ -81,7 +81,7 @@ def fetch_chunks_from_site(
         for data in _fetch_in_messages(peer, behavior, request, batch)
     )
     # One group fits into the message that would bring the ticket.
-    if len(groups) == 1 or not peer.has_min_release(STREAM_SINCE):
+    if len(groups) == 1:
         return messages
     response = request_download_ticket(peer, behavior, {**request, "Parts": []})
     return read_download(response, [chunk for group in groups for chunk in group], fallback=messages)

@@ -41,7 +41,7 @@ LAST_PASSES_MAX: Final = 3
 PERMANENT_CODES: Final = frozenset(
     (
         *("malformed", "too_deep", "no_room", "not_kept", "gone", "not_authorized", "unknown_behavior"),
-        *("volume_exists", "not_taken", "older_release", "not_copied", "not_restored"),
+        *("volume_exists", "not_taken", "not_copied", "not_restored"),
     )
 )
 

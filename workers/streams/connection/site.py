@@ -13,15 +13,13 @@ from weakref import WeakValueDictionary
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import OPEN_SINCE, PIECE_BYTES
+from deployments.access.open.rules import PIECE_BYTES
 from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
 from deployments.remote.services.routing import route_to_allocation
-from deployments.rules.browsing import SSH_SINCE
 from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.threads import run_in_connection_thread
 from workers.streams.connection.transport import open_carried_transport
-from workers.streams.remote_terminal import require_site_release
 from workers.transport.sockets import SiteSocket
 
 PATH = "/ws/site/port/"
@@ -81,7 +79,6 @@ async def _renew_ticket(allocation: Allocation, port: int, host: str) -> PortTic
 
 def _request_ticket(allocation: Allocation, port: int, host: str) -> PortTicket:
     """Ask the other site for a ticket."""
-    require_site_release(allocation.node.site, SSH_SINCE if host else OPEN_SINCE, "connection")
     try:
         response = route_to_allocation(allocation, "open", {"Port": port} | ({"Host": host} if host else {}))
     except Refusal as refusal:

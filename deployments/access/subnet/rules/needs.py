@@ -59,9 +59,7 @@ def explain_excluded_machines(
     reasons, admitted = {}, 0
     for candidate in sorted(candidates, key=lambda candidate: candidate.id not in members):
         if candidate.id not in members and not candidate.engine:
-            reasons[candidate.id] = (
-                f"{candidate.name} runs an earlier release, or lacks the programs for a router"
-            )
+            reasons[candidate.id] = f"{candidate.name} lacks the programs for a router"
         elif candidate.id not in members and candidate.engine in engines:
             reasons[candidate.id] = (
                 f"{candidate.name} shares its container engine with {engines[candidate.engine]}"

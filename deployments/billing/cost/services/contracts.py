@@ -26,13 +26,12 @@ from deployments.billing.cost.rules.spans import CLOCK_SKEW_MAX_S, to_epoch_seco
 from deployments.billing.cost.rules.statement import SIGNED, StatementState
 from deployments.billing.cost.rules.terms import Terms
 from deployments.billing.cost.services.charges import sync_rent_charge
-from deployments.billing.cost.services.exchange import SINCE, schedule_delivery, schedule_redelivery
+from deployments.billing.cost.services.exchange import schedule_delivery, schedule_redelivery
 from deployments.models import Charge, Contract, Deployment, Statement
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.statements.availability import ContractEndsEarly
-from node.models import Peer
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
 from node.pages.live import publish_live_update
@@ -81,10 +80,6 @@ def propose_contract(terms: Terms, now: datetime) -> Contract:
     terms.check()
     paper = SignedContract(contract_did=derive_contract_did(terms), terms=terms).signed(node_key())
     row = _build_row(paper)
-    peer = Peer.objects.get(did=row.site)
-    if peer.greeted_at and not peer.has_min_release(SINCE):
-        detail = f"{peer} runs an earlier release, which has no contracts"
-        raise Refusal("earlier_release", detail, status=409, hint=f"it needs release {SINCE}")
     with transaction.atomic():
         schedule_delivery(row, now)
         _save_contract(row, paper)

@@ -18,7 +18,6 @@ from node.wake import NETWORK_QUEUE, enqueue_on_commit
 # They lie below the capability that pooled sites have of each other.
 CONTRACT: Final = "/dms/deployment/contract"
 STATEMENT: Final = "/dms/deployment/statement"
-SINCE: Final = "0.3.0"
 DELIVER_TASK: Final = "workers.tasks.costs.tell"
 EARLY: Final = "statement_early"
 AFTER_REFUSAL: Final = timedelta(minutes=5)

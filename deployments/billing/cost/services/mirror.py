@@ -85,21 +85,6 @@ def record_span_ends(part: Part, reported: Iterable[tuple[str, int, str]]) -> No
             Charge.objects.filter(pk=charge_id).update(end_reason=reason)
 
 
-def infer_legacy_spans(part: Part, now: datetime) -> None:
-    """Meter the instances on a site of an earlier release, which reports only their last starts and ends."""
-    rows = {format_charge_key(row): row for row in _query_instances(part).exclude(started_at=None)}
-    stored, reported_spans = _load_stored_charges(part, rows), {}
-    for key, row in rows.items():
-        assert row.started_at is not None
-        start, last = to_epoch_second(row.started_at), stored[key].get(max(stored[key], default=0))
-        end = to_epoch_second(row.ended_at) if row.ended_at and row.status in ALLOCATION_TERMINAL else OPEN
-        if last is None or (last.end != OPEN and start >= last.end > last.start):
-            reported_spans[key] = {last.number + 1 if last else 0: Span(start, end)}
-        elif last.end == OPEN or end != OPEN:
-            reported_spans[key] = {last.number: Span(last.start, end)}
-    _store_changed_spans(part, (rows[key] for key in reported_spans), reported_spans, stored, now)
-
-
 def suspend_spans(deployment_id: str, site: str, heard_at: datetime) -> None:
     """Stop counting the work on a silent site, which is probably off. Its next report has the true spans."""
     spans = Charge.objects.filter(

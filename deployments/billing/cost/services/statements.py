@@ -36,7 +36,7 @@ from deployments.billing.cost.rules.statement import (
 from deployments.billing.cost.selectors import iter_meter_sums, load_unbilled_charges
 from deployments.billing.cost.services.charges import build_recent_peer_filter
 from deployments.billing.cost.services.contracts import ID_MIN, LIVE, get_signing_did
-from deployments.billing.cost.services.exchange import EARLY, SINCE, schedule_delivery, schedule_redelivery
+from deployments.billing.cost.services.exchange import EARLY, schedule_delivery, schedule_redelivery
 from deployments.billing.cost.services.meter import (
     METER_TIMEOUT_S,
     close_lost_node_spans,
@@ -77,7 +77,7 @@ def issue_due_statements(now: datetime) -> None:
     providing = Exists(Charge.objects.filter(site=OuterRef("did"), given=True))
     for peer in Peer.objects.filter(build_recent_peer_filter(now), providing):
         row = _query_unsigned(peer.did).first()
-        if row is None and peer.has_min_release(SINCE) and (period := _find_ended_period(peer.did, now)):
+        if row is None and (period := _find_ended_period(peer.did, now)):
             row = _ensure_due_statement(peer.did, period)
         if row is not None and row.standing == StatementState.DUE:
             _issue_statement(row, now)
@@ -85,9 +85,6 @@ def issue_due_statements(now: datetime) -> None:
 
 def close_billing_period(peer: Peer, now: datetime) -> Statement:
     """End the present period with a site now. The next look draws up its statement."""
-    if not peer.has_min_release(SINCE):
-        detail = f"{peer} runs an earlier release, which signs no statements"
-        raise Refusal("earlier_release", detail, status=409, hint=f"it needs release {SINCE}")
     if row := _query_unsigned(peer.did).first():
         return row
     period, first = _compute_next_period(peer.did)
@@ -238,7 +235,7 @@ def _countersign(paper: SignedStatement, now: datetime, *, as_provider: bool) ->
 def _require_period_reported(body: Body, now: datetime) -> None:
     """Raise Refusal unless this site has heard how all work stood at the end of the period."""
     parts = Part.objects.filter(site=body.provider, heard_at__lt=body.end)
-    unheard = parts.exclude(state__in=(PartState.ENDED, PartState.REFUSED))
+    unheard = parts.exclude(state=PartState.ENDED)
     if now < body.end or (to_epoch_second(now) < body.period.end + METER_TIMEOUT_S and unheard.exists()):
         detail = "this site has yet to hear how its work stood at the end of the period"
         raise Refusal(EARLY, detail, status=409, hint="send it again in a moment")

@@ -49,7 +49,6 @@ from deployments.billing.cost.services.budgets import (
     compute_budget_usage,
     list_visible_budget_usage,
 )
-from deployments.billing.cost.services.exchange import SINCE
 from deployments.billing.cost.services.sites import BillingSiteNames
 from deployments.billing.cost.views.tables import build_csv_response
 from deployments.models import Statement
@@ -104,7 +103,6 @@ def costs(request: HttpRequest) -> HttpResponseBase:
     charted = next((key for key in charts if key == request.GET.get("chart")), next(iter(charts), ""))
     linked = [line["ID"] for line in response["Lines"] if by is LinesBy.DEPLOYMENT]
     peer = names.find_peer(site) if response["Whole"] else None
-    signs = peer is not None and peer.has_min_release(SINCE)
     context = {
         "month": from_epoch_second(month.start).date(),
         "before": format_month(compute_month_span(month.start - 1)),
@@ -113,8 +111,7 @@ def costs(request: HttpRequest) -> HttpResponseBase:
         "site": site,
         "other": names.name(site) if site and (response["Whole"] or response["Sites"]) else "",
         "peer": peer,
-        "signs": signs,
-        "closable": signs
+        "closable": peer is not None
         and selectors.load_unbilled_charges(site)[1]
         .filter(start__lt=min(month.end, to_epoch_second(now)))
         .exists(),

@@ -11,16 +11,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import is_version_at_least
 from capabilities.selectors import get_site_context
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.limits import compute_resource_limits
-from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
+from deployments.spec.ensemble.workload.model import KEEP
 from node.machine.rules.quantities import format_byte_size
 from node.machine.services.kept_containers import sum_kept_container_bytes
-from node.models import Peer
 from node.selectors import find_onboarded_resources
 
 TOO_LARGE = "kept_files_too_large"
@@ -108,22 +106,10 @@ def _build_may_keep_filter() -> Q:
 
 
 def _build_restartable_filter() -> Q:
-    """Return the condition for allocations whose next attempt would start in the container of the last one.
-
-    A site of an earlier release never starts an ended job again: it places a new one.
-    """
-    versions = Peer.objects.order_by().values_list("version", flat=True).distinct()
-    capable_peers = Peer.objects.filter(
-        version__in=[version for version in versions if is_version_at_least(version, KEEPING_SINCE)]
-    )
-    startable = (
-        Q(deployment__site="")
-        | Q(deployment__site__in=capable_peers.values("did"))
-        | Q(deployment__status__in=states.UNFINISHED)
-    )
+    """Return the condition for allocations whose next attempt would start in the container of the last one."""
     since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
     crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since) & ~Q(
         deployment__in=Deployment.objects.filter(PAUSED)
     )
     retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
-    return startable & ~crashed_long_ago & ~retired
+    return ~crashed_long_ago & ~retired

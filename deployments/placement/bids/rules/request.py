@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from types import MappingProxyType
 from typing import Any, Final, TypedDict
 from uuid import UUID
 
@@ -30,7 +29,7 @@ from deployments.spec.ensemble.model import (
 )
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES, list_unsupported_volumes
-from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
+from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, WORKLOAD_FEATURES
 from deployments.spec.ensemble.workload.virtual_machine import KVM, UEFI
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, parse_allowance_name
@@ -40,8 +39,6 @@ from node.machine.rules.gpus import NVIDIA, parse_version
 from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.rules.succession import ANYBODY, Claimant
 
-# Sites before this release cannot change a part.
-PARTS_SINCE: Final = "0.3.0"
 NODES_MAX = 1_000
 PARTS_MAX = 10_000
 ALLOWANCES_MAX = 20
@@ -66,23 +63,39 @@ PRIVATE_NETWORK = "private_network"
 GROUP = "group"
 # `subpath` and `nocopy`, owners of files, and a read-only volume that begins with a bundle.
 MOUNT_OPTIONS = "mount_options"
-# Features that an earlier release would ignore, with the first release that has them. The request names them as
-# allowances, so that a site of an earlier release refuses them.
 DATASETS, FETCH_IMAGE, EGRESS_INTERNET = "datasets", "fetch_image", "egress_internet"
 GPU_MINIMUMS = "gpu_minimums"
 CHECKPOINT = "checkpoint"
-LATER_FEATURES: Final = MappingProxyType(
-    FEATURES_SINCE
-    | dict.fromkeys(
-        (PORT_ADDRESS, PORT_PROTOCOLS, ON_UNHEALTHY, HEALTHCHECK_OPTIONS, RESOURCE_LIMITS), "0.2.0"
-    )
-    | dict.fromkeys((BUNDLES, SECRETS, KEYS, RESULTS, DOWNLOADS), "0.2.0")
-    | dict.fromkeys(
-        (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
-    )
-    | dict.fromkeys((DATASETS, FETCH_IMAGE, EGRESS_INTERNET), "0.4.0")
-    | dict.fromkeys((GPU_MINIMUMS, CHECKPOINT), "0.5.0")
-)
+# What a site would silently ignore if its release did not have it. A bid request names the features that it needs as
+# allowances. No owner can allow an unknown one, so such a site declines.
+FEATURES: Final = WORKLOAD_FEATURES | {
+    *(
+        PORT_ADDRESS,
+        PORT_PROTOCOLS,
+        ON_UNHEALTHY,
+        HEALTHCHECK_OPTIONS,
+        RESOURCE_LIMITS,
+        BUNDLES,
+        SECRETS,
+        KEYS,
+    ),
+    *(RESULTS, DOWNLOADS, BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP),
+    *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT),
+}
+
+
+def explain_unknown_feature(reason: Mapping[str, str], machine: str) -> Mapping[str, str]:
+    """Return a site's reason for declining, in other words if it has taken a feature for an allowance."""
+    kind, _, feature = reason.get("check", "").partition(".")
+    if kind != "confinement" or feature not in FEATURES:
+        return reason
+    return {
+        "check": "feature",
+        "path": reason.get("path", ""),
+        "message": f"the release of {machine} lacks the feature {feature}",
+        "needed": feature,
+        "hint": f"ask the owner of {machine} to upgrade it",
+    }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,12 +110,12 @@ class RequestedNode:
     `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
     `platforms`: platforms of images, and `kvm` and `uefi` for guests that need them, each with its path.
     `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
-    `later_features`: those of `LATER_FEATURES` that it uses.
+    `features`: those of `FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
     `restores`: it has `failure_recovery: restore`. `unfit`: why nodes cannot take its backups, by their peer ids.
     `contracts`: the DIDs of the ensemble's contracts, by their names.
 
-    The message lists `later_features` and `unmounted` among the allowances. No owner has allowed them, so a release
+    The message lists `features` and `unmounted` among the allowances. No owner has allowed them, so a release
     refuses the features that it does not know. Host paths are not in the message: the provider checks them at the
     commit.
     """
@@ -118,7 +131,7 @@ class RequestedNode:
     allowances: tuple[tuple[str, str], ...] = ()
     unmounted: tuple[tuple[str, str], ...] = ()
     own: bool = False
-    later_features: frozenset[str] = frozenset()
+    features: frozenset[str] = frozenset()
     platforms: tuple[tuple[str, str], ...] = ()
     abilities: tuple[tuple[str, str], ...] = ()
     volume_reason: Reason | None = None
@@ -147,8 +160,7 @@ class RequestedNode:
 
     def _allowance_names(self) -> list[str]:
         return sorted(
-            {parse_allowance_name(item) for item, _ in (*self.allowances, *self.unmounted)}
-            | self.later_features
+            {parse_allowance_name(item) for item, _ in (*self.allowances, *self.unmounted)} | self.features
         )
 
     @classmethod
@@ -175,11 +187,11 @@ class RequestedNode:
                 for item in sorted(
                     (allowances | ({PRIVILEGED} if privileged else set()))
                     - UNSUPPORTED_VOLUME_TYPES.keys()
-                    - LATER_FEATURES.keys()
+                    - FEATURES
                 )
             ),
             contracts=_parse_contracts(body),
-            later_features=allowances & LATER_FEATURES.keys(),
+            features=allowances & FEATURES,
             platforms=tuple(
                 (str(item)[:40], f"nodes.{name}") for item in (body.get("Platforms") or ())[:ALLOWANCES_MAX]
             ),
@@ -244,21 +256,14 @@ class RequestedEnsemble:
         )
 
     def with_required_feature(self, feature: str) -> RequestedEnsemble:
-        """Return the request that only sites with this one of `LATER_FEATURES` bid for."""
-        nodes = (replace(node, later_features=node.later_features | {feature}) for node in self.nodes)
+        """Return the request that only sites with this one of `FEATURES` bid for."""
+        nodes = (replace(node, features=node.features | {feature}) for node in self.nodes)
         return replace(self, nodes=tuple(nodes))
 
     def for_standby(self, taken_peer_ids: Iterable[str]) -> RequestedEnsemble:
         """Return the request for a standby, which goes to any node but those with these peer ids."""
-        nodes = (
-            replace(node, peer="", later_features=node.later_features | {STANDBY}) for node in self.nodes
-        )
+        nodes = (replace(node, peer="", features=node.features | {STANDBY}) for node in self.nodes)
         return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(taken_peer_ids))
-
-    @property
-    def later_features(self) -> frozenset[str]:
-        """The members of `LATER_FEATURES` that the ensemble uses."""
-        return frozenset().union(*(node.later_features for node in self.nodes))
 
     @property
     def contracts(self) -> frozenset[str]:
@@ -268,7 +273,7 @@ class RequestedEnsemble:
     def document(self, ensemble_id: str, nonce: int) -> dict[str, Any]:
         """Return the original's EnsembleBidRequest, with the further members `Price` and `MaxRuntime` (in ns).
 
-        `MaxRuntime` is in each `V1`, because release 0.1 refuses unknown members beside them.
+        `MaxRuntime` is in each `V1`.
         """
         limit = {} if self.lasts_s is None else {MAX_RUNTIME: int(self.lasts_s * 1e9)}
         return {
@@ -396,7 +401,7 @@ def list_static_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
     return tuple(port for port in named if spec.port_holders.get(port) == allocation)
 
 
-def _iter_later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:
+def _iter_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:
     if any(port.address for port in spec.ports):
         yield PORT_ADDRESS
     if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
@@ -492,5 +497,5 @@ def _build_requested_node(
             if item.abilities.boots_guest and is_required
         ),
         abilities=tuple(ability for item in allocations.values() for ability in _iter_engine_abilities(item)),
-        later_features=common.union(_iter_later_features(spec, allocations.values())),
+        features=common.union(_iter_features(spec, allocations.values())),
     )

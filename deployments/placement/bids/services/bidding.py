@@ -178,7 +178,7 @@ def _check_constraints(
             requested_node.allowances, load_allowance_names(node, owner), build_allowance_hint(node, owner)
         )
     reasons += list_firewall_decline_reasons(
-        node, owner, requested_node.executors, sealed=EGRESS in requested_node.later_features
+        node, owner, requested_node.executors, sealed=EGRESS in requested_node.features
     )
     for kind, path in requested_node.unmounted:
         reason, instead = UNSUPPORTED_VOLUME_TYPES[kind]

@@ -17,8 +17,6 @@ from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
 from node.models import Peer
 from node.volume.person_keys import derive_person_key
 
-# The first release whose bid request has the members `Predecessors`, `Person` and `Outdated`.
-PREDECESSORS_SINCE: Final = "0.3.0"
 OUTDATED: Final = "Outdated"
 
 
@@ -98,8 +96,8 @@ def _iter_used_vram(
 
 
 def build_predecessor_fields(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
-    """Return the members of a bid request that name the predecessors on one site; empty if it has or knows none."""
-    if not predecessors or not peer.has_min_release(PREDECESSORS_SINCE):
+    """Return the members of a bid request that name the predecessors on one site; empty if it has none."""
+    if not predecessors:
         return {}
     rows = Allocation.objects.filter(deployment__in=predecessors, owner=owner, node__site=peer.did)
     live_ids = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
@@ -108,12 +106,8 @@ def build_predecessor_fields(owner: Identity, predecessors: Collection[str], pee
 
 
 def build_outdated_field(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
-    """Return the member of a bid request that names the outdated instances on a site, if that has and knows any."""
-    return (
-        {OUTDATED: outdated[peer.did]}
-        if peer.did in outdated and peer.has_min_release(PREDECESSORS_SINCE)
-        else {}
-    )
+    """Return the member of a bid request that names the outdated instances on a site, if that has any."""
+    return {OUTDATED: outdated[peer.did]} if peer.did in outdated else {}
 
 
 def build_replacement_fields(request: BidRequest, peer: Peer) -> dict[str, Any]:

@@ -21,9 +21,8 @@ from deployments.lifecycle.rights.services import resolve_container_rights
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.placement.bids.rules.request import (
-    LATER_FEATURES,
-    PARTS_SINCE,
     RequestedEnsemble,
+    explain_unknown_feature,
     parse_contract_dids,
 )
 from deployments.placement.bids.rules.signed import parse_bid_response
@@ -40,9 +39,7 @@ from deployments.placement.bids.services.shortlist import (
 from deployments.placement.consent.rules import CONSENT, AllowedSites, RemoteOffer, build_own_only_reason
 from deployments.placement.consent.selectors import resolve_deployment_sites
 from deployments.remote.lending.pauses import list_pauses_for_owner
-from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.rules import states
-from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields
 from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.groups import format_group_names
@@ -87,7 +84,7 @@ def open_round(
     # The request for a standby excludes the sites that already have the ensemble node, which needs no explanation.
     target_sites, skipped_sites = select_sites_for_bids(
         requested,
-        (_list_sites_without_parts() if standby else {}) | excluded_sites,
+        excluded_sites,
         report_excluded=not standby,
     )
     stays_open = target_sites or (skipped_sites and OUTSIDE.network is not None and is_p2p_host_up())
@@ -140,8 +137,6 @@ def build_local_bids(
     oldest = list_oldest_nodes()
     bids, enough = list[Bid](), compute_bid_limit(requested, oldest)
     contract = ContractCoverage.for_request(owner, requested.contracts, now).contract
-    asking_site = Peer.objects.filter(did=request.site).only("version").first() if request.site else None
-    knows_limit = asking_site is not None and asking_site.has_min_release(OFFLINE_SINCE)
     for node in iter_candidate_nodes(requested, oldest):
         host = oldest[0]
         # `usage` was measured on the host node; for the others the last sample counts.
@@ -158,7 +153,7 @@ def build_local_bids(
             resolve_public_hosts([node], host)[node.pk],
             resolve_container_rights(node, owner),
             contract,
-            get_offline_limit_s(node.preferences) if knows_limit else None,
+            get_offline_limit_s(node.preferences),
             closed_gpus=bool(spare.gpus)
             and any(pause.covers(node.pk) for pause in list_pauses_for_owner(owner, now)),
         )
@@ -231,7 +226,6 @@ def select_sites_for_bids(
     allowed = list_sites_allowing(REQUEST, now_ns)
     # Two sites without an agreement may work for each other if a third site let both into its network.
     by_others = has_portable_delegation(REQUEST, now_ns)
-    features = sorted(requested.later_features)
     target_sites, skipped_sites = [], {}
     pins = {node.peer for node in requested.nodes}
     providers = ContractProviders(requested.contracts)
@@ -248,12 +242,6 @@ def select_sites_for_bids(
             skipped_sites[peer.did] = without[peer.did]
         elif reason := providers.explain_barred_site(peer.did, pinned=bool(pins & ids)):
             skipped_sites[peer.did] = reason
-        elif peer.greeted_at and (
-            unknown := [feature for feature in features if not peer.has_min_release(LATER_FEATURES[feature])]
-        ):
-            runs = f"release {peer.version}" if peer.version else "an earlier release"
-            needed = ", ".join(f"{feature} needs release {LATER_FEATURES[feature]}" for feature in unknown)
-            skipped_sites[peer.did] = f"it runs {runs}, and {needed}; its owner must upgrade it"
         elif peer.did not in allowed and not by_others:
             skipped_sites[peer.did] = "it does not lend to this site"
         else:
@@ -269,10 +257,6 @@ def list_excluded_sites(deployment: Deployment) -> dict[str, str]:
             reasons_by_site[part.site] = f"it did not keep an earlier bid: {part.problem.get('detail', '')}"
         elif part.lost_at is not None:
             reasons_by_site[part.site] = "it was lost, and has not been heard of since"
-        elif part.whole and part.state != states.PartState.ENDED and not can_change_parts(part.site):
-            reasons_by_site[part.site] = (
-                "it has a part of this deployment, and its release cannot take a second one"
-            )
     return reasons_by_site
 
 
@@ -284,25 +268,6 @@ def has_recent_broken_bid(deployment: Deployment) -> bool:
 def _was_refused_recently(part: Part) -> bool:
     since = timezone.now() - timedelta(seconds=NUMBERS.part_refused_s)
     return part.refused_at is not None and part.refused_at > since
-
-
-def can_change_parts(site: str) -> bool:
-    """Say whether a site runs a release that can change a part, and this site's tokens let it ask for that."""
-    peer = Peer.objects.filter(did=site).only("version").first()
-    if peer is None or not peer.has_min_release(PARTS_SINCE):
-        return False
-    now_ns = time.time_ns()
-    # A token may name only the messages of earlier releases.
-    return site in list_sites_allowing(PART, now_ns) or (
-        site not in list_sites_allowing(COMMIT, now_ns) and has_portable_delegation(PART, now_ns)
-    )
-
-
-def _list_sites_without_parts() -> dict[str, str]:
-    """Return the sites that prepare nothing, as their tokens name only the messages of earlier releases."""
-    now_ns = time.time_ns()
-    sites = set(list_sites_allowing(COMMIT, now_ns)).difference(list_sites_allowing(PART, now_ns))
-    return dict.fromkeys(sites, f"this site has no token that allows it to call {PART} there")
 
 
 def build_site_bid_request(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
@@ -368,7 +333,13 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
             Node.known.filter(pk=node.pk).update(router_engine=node.router_engine)
         reported_reasons = response.reasons or response.terms.beside
         reasons = [
-            fill_reason_fields({"subject": response.ensemble_node, **reported, "peer": str(node)})
+            fill_reason_fields(
+                {
+                    "subject": response.ensemble_node,
+                    **explain_unknown_feature(reported, str(node)),
+                    "peer": str(node),
+                }
+            )
             for reported in reported_reasons
         ]
         barred = not (response.reasons or allowed.allows(peer.did))

@@ -46,7 +46,6 @@ class FieldDeclaration:
     about: str
     key: str
     of: Collection[str]
-    since: str
     feature: str
     engine: str
     as_in_compose: bool
@@ -62,7 +61,6 @@ def declare_field(
     key: str = "",
     stored: bool = True,
     of: Collection[str] = (DOCKER,),
-    since: str = "",
     feature: str = "",
     engine: str = "",
     as_in_compose: bool = False,
@@ -72,9 +70,9 @@ def declare_field(
 
     `key` is its name there, if that is not the attribute's. One that is not `stored` is only in what people write.
 
-    The other options are for a workload. `of`: the types of execution that know the member. `since`: the first release
-    that does not ignore it; a bid request then names its `feature`, by default the member itself. `engine`: the place
-    in Docker's document of a container that takes its value as it is. `as_in_compose`: a service has the same member.
+    The other options are for a workload. `of`: the types of execution that know the member. `feature`: what a bid
+    request names if the member is used, so that a site that would ignore it declines. `engine`: the place in Docker's
+    document of a container that takes its value as it is. `as_in_compose`: a service has the same member.
     """
     declaration = FieldDeclaration(
         form=form,
@@ -82,7 +80,6 @@ def declare_field(
         key=key,
         stored=stored,
         of=of,
-        since=since,
         feature=feature,
         engine=engine,
         as_in_compose=as_in_compose,
@@ -93,11 +90,9 @@ def declare_field(
     return field(default=form.default, metadata={FieldDeclaration: declaration})
 
 
-def declare_engine_option(
-    form: FieldType[Value], about: str, *, since: str, engine: str, feature: str = ""
-) -> Value:
+def declare_engine_option(form: FieldType[Value], about: str, *, engine: str, feature: str) -> Value:
     """Declare an option that goes from a compose file to the engine unchanged. It needs no code anywhere else."""
-    return declare_field(form, about, since=since, feature=feature, engine=engine, as_in_compose=True)
+    return declare_field(form, about, feature=feature, engine=engine, as_in_compose=True)
 
 
 @dataclass(frozen=True)

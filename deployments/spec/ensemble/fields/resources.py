@@ -21,7 +21,6 @@ LIMIT: Final = "limit"
 OFFER: Final = "offer"
 # A limit for the disk only: the space that is free, within the quotas and the reserve of the machine's owner.
 FREE: Final = "free"
-FREE_DISK_SINCE: Final = "0.6.0"
 _SIZE = schema_fragments.build_amount_schema("the amount to reserve, such as 1, 512MiB or 2GB", "GiB")
 _CLOCK = schema_fragments.build_amount_schema("such as 2.4GHz", "GHz")
 _LIMIT: schema_fragments.Schema = {

@@ -33,17 +33,15 @@ AnyHook = TypeVar("AnyHook", bound=LifecycleHook)
 # Members that queries, the translator and the command line name.
 KEEP, UNNAMED, EXPOSE, GRACE = "keep_container", "unnamed_volumes", "expose", "stop_grace_period"
 GRACE_MAX_S: Final = 600.0
-# Every compose file has `keep_container` and `unnamed_volumes`. Sites before this release run them without.
-KEEPING_SINCE: Final = "0.3.0"
-# One feature for the options of release 0.2, because a bid request can name only a few.
+# One feature for many options, because a bid request can name only a few.
 CONTAINER_OPTIONS: Final = "container_options"
 # The values of `ExecutorAbilities.execution_syntax` that have a field.
 _CONTAINERS: Final = (DOCKER, "containerd")
 _COMMANDS: Final = (*_CONTAINERS, "process")
 _VM: Final = ("vm",)
 _ID: Final = TextRule("[0-9a-f]{64}", "all its 64 characters", "is no id of a deployment")
-_field_since_0_2 = partial(declare_field, since="0.2.0", feature=CONTAINER_OPTIONS)
-_option_since_0_2 = partial(declare_engine_option, since="0.2.0", feature=CONTAINER_OPTIONS)
+_declare_container_field = partial(declare_field, feature=CONTAINER_OPTIONS)
+_declare_container_option = partial(declare_engine_option, feature=CONTAINER_OPTIONS)
 
 
 def _describe_namespace(kind: str) -> str:
@@ -71,10 +69,9 @@ class Workload(Record):
     build: BuildSpec | None = declare_field(
         FOLDER_OR_BUILD,
         "docker: the folder from which the node builds the image, or a map of build options",
-        since="0.2.0",
         feature="builds",
     )
-    platform: str = _field_since_0_2(
+    platform: str = _declare_container_field(
         field_types.text(options.PLATFORM),
         "docker: the platform of the image, such as linux/arm64",
         as_in_compose=True,
@@ -82,18 +79,18 @@ class Workload(Record):
     pull_policy: str = declare_field(
         field_types.optional_choice("missing", "always", "never", default="missing"),
         "docker: when to pull the image",
-        since="0.2.0",
+        feature="pull_policy",
     )
     registry_login: RegistryLogin | None = declare_field(
         field_types.nested_record(RegistryLogin),
         "docker: the credentials for a private registry",
-        since="0.2.0",
+        feature="registry_login",
     )
 
     python: PythonEnvironment | None = declare_field(
         field_types.nested_record(PythonEnvironment),
         "docker: the Python packages that uv installs in a task's container before its command starts",
-        since="0.7.0",
+        feature="python",
     )
 
     # The program
@@ -104,7 +101,7 @@ class Workload(Record):
     image_entrypoint: bool = declare_field(
         field_types.flag(default=True),
         "docker: use the image's entrypoint if `entrypoint` is not set; default: true",
-        since="0.3.0",
+        feature="image_entrypoint",
     )
     cmd: tuple[str, ...] = declare_field(
         field_types.command_list(SHELL),
@@ -122,27 +119,27 @@ class Workload(Record):
     user: str = declare_field(
         options.USER, "the user who runs the command, by name or id", of=_CONTAINERS, engine="User"
     )
-    group_add: tuple[str, ...] = _option_since_0_2(
+    group_add: tuple[str, ...] = _declare_container_option(
         field_types.validated_text_list(options.GROUP, {"type": ["integer", "string"]}),
         "docker: further groups of its user, by number or name",
         engine="HostConfig.GroupAdd",
     )
-    init: bool | None = _field_since_0_2(
+    init: bool | None = _declare_container_field(
         field_types.STATED_FLAG, "docker: run a small init program as process 1; default: true"
     )
     tty: bool = declare_field(
         field_types.flag(),
         "docker: its program runs in a terminal; default: false",
-        since="0.3.0",
+        feature="tty",
         engine="Tty",
     )
-    stdin_open: bool = _field_since_0_2(
+    stdin_open: bool = _declare_container_field(
         field_types.flag(), "docker: standard input stays open; default: false"
     )
-    stdin_once: bool = _field_since_0_2(
+    stdin_once: bool = _declare_container_field(
         field_types.flag(), "docker: standard input comes from one session and ends with it; default: false"
     )
-    labels: Mapping[str, str] = _field_since_0_2(
+    labels: Mapping[str, str] = _declare_container_field(
         options.LABELS, "docker: labels of the container, for other programs"
     )
 
@@ -157,24 +154,24 @@ class Workload(Record):
     pre_start: tuple[PreStartHook, ...] = declare_field(
         make_hook_list_type(PreStartHook),
         "docker: commands before each start, in containers of their own",
-        since="0.3.0",
+        feature="pre_start",
     )
     post_start: tuple[LifecycleHook, ...] = declare_field(
         make_hook_list_type(LifecycleHook),
         "docker: commands inside the container after each start",
-        since="0.3.0",
+        feature="post_start",
     )
     pre_stop: tuple[LifecycleHook, ...] = declare_field(
         make_hook_list_type(LifecycleHook),
         "docker: commands inside the container before its stop signal",
-        since="0.3.0",
+        feature="pre_stop",
     )
-    stop_signal: str = _option_since_0_2(
+    stop_signal: str = _declare_container_option(
         field_types.text(options.SIGNAL),
         "docker: the signal that stops the container; default: the image's stop signal",
         engine="StopSignal",
     )
-    stop_grace_period: int | None = _field_since_0_2(
+    stop_grace_period: int | None = _declare_container_field(
         field_types.optional_duration(
             "docker: the time between the stop signal and the kill, at most 10m; default: 10s, "
             "or 60s for a task with `results`",
@@ -186,16 +183,16 @@ class Workload(Record):
         field_types.optional_duration(
             "docker: the time that a replaced instance gets to finish open requests, at most 1h", max_s=3_600
         ),
-        since="0.4.0",
+        feature="drain_period",
     )
 
     # Its files
-    files: tuple[FileSpec, ...] = _field_since_0_2(
+    files: tuple[FileSpec, ...] = _declare_container_field(
         field_types.record_list(FileSpec),
         "docker: files that are put into the container before it starts",
         of=(DOCKER, *_VM),
     )
-    read_only: bool | None = _field_since_0_2(
+    read_only: bool | None = _declare_container_field(
         field_types.STATED_FLAG,
         "docker: the image's files cannot be changed",
         engine="HostConfig.ReadonlyRootfs",
@@ -204,11 +201,11 @@ class Workload(Record):
         field_types.validated_text_list(options.VOLUME),
         "docker: folders that are volumes, as if the image declared them",
     )
-    tmpfs: tuple[str, ...] = _field_since_0_2(
+    tmpfs: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.IN_MEMORY),
         "docker: folders in memory, such as /run or /run:size=64m",
     )
-    shm_size: int = _field_since_0_2(
+    shm_size: int = _declare_container_field(
         field_types.byte_size("docker: size of /dev/shm, which counts as memory"), engine="HostConfig.ShmSize"
     )
 
@@ -220,69 +217,71 @@ class Workload(Record):
         "docker: service:NAME, the network of another allocation; none; or host, which the node's owner must allow",
     )
     in_networks: tuple[NetworkEntry, ...] = declare_field(
-        ENTRIES, "docker: the networks that it is in; default: only `default`", since="0.3.0"
+        ENTRIES, "docker: the networks that it is in; default: only `default`", feature="in_networks"
     )
     deployment_network: str = declare_field(
         field_types.text(_ID, schema=schema_fragments.build_text_schema("", "[0-9a-f]{64}")),
         "docker: join the network of the deployment with this id, which has the same owner and node",
-        since="0.3.0",
+        feature="deployment_network",
     )
-    expose: tuple[int, ...] = _field_since_0_2(
+    expose: tuple[int, ...] = _declare_container_field(
         options.PORTS,
         "the workload's TCP ports that people can open; vm: also the ports for other allocations and "
         "health checks",
         of=(DOCKER, *_VM),
     )
-    hostname: str = _field_since_0_2(
+    hostname: str = _declare_container_field(
         field_types.text(options.HOST_NAME), "docker: its own host name; default: its dns_name"
     )
-    domainname: str = _option_since_0_2(
+    domainname: str = _declare_container_option(
         field_types.text(options.DOMAIN), "docker: the domain of its host name", engine="Domainname"
     )
-    mac_address: str = _field_since_0_2(
+    mac_address: str = _declare_container_field(
         field_types.text(options.MAC),
         "docker: its hardware address in the ensemble's network",
         as_in_compose=True,
     )
-    network_aliases: tuple[str, ...] = _field_since_0_2(
+    network_aliases: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.NAME),
         "docker: additional host names by which other allocations reach the container",
     )
-    links: tuple[str, ...] = _field_since_0_2(
+    links: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.LINK),
         "docker: this container's own aliases for allocations on the same node, such as db:mysql",
     )
-    extra_hosts: tuple[str, ...] = _field_since_0_2(
+    extra_hosts: tuple[str, ...] = _declare_container_field(
         options.HOSTS, "docker: entries of /etc/hosts, such as db:10.0.0.5"
     )
-    dns: tuple[str, ...] = _option_since_0_2(
+    dns: tuple[str, ...] = _declare_container_option(
         field_types.validated_text_list(options.ADDRESS),
         "docker: addresses of its name servers",
         engine="HostConfig.Dns",
     )
-    dns_search: tuple[str, ...] = _field_since_0_2(
+    dns_search: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.SEARCHED),
         "docker: domains in which short names are looked up",
         as_in_compose=True,
     )
-    dns_opt: tuple[str, ...] = _option_since_0_2(
+    dns_opt: tuple[str, ...] = _declare_container_option(
         field_types.validated_text_list(options.RESOLVER),
         "docker: options of name lookups, such as ndots:1",
         engine="HostConfig.DnsOptions",
     )
 
     # Its limits
-    ulimits: Mapping[str, Ulimit] = _field_since_0_2(options.ULIMITS, "docker: limits such as nofile: 65536")
-    pids_limit: int = _field_since_0_2(
+    ulimits: Mapping[str, Ulimit] = _declare_container_field(
+        options.ULIMITS, "docker: limits such as nofile: 65536"
+    )
+    pids_limit: int = _declare_container_field(
         field_types.number(options.NO_LIMIT), "docker: the maximum number of processes", as_in_compose=True
     )
     cpuset: str = declare_engine_option(
         field_types.text(options.CORES),
         "docker: the only cores on which it runs, such as 0-3,6",
-        since="0.4.0",
+        feature="cpuset",
         engine="HostConfig.CpusetCpus",
     )
-    oom_score_adj: int = _field_since_0_2(
+    oom_score_adj: int = _declare_container_field(
         field_types.number(-1000, 1000),
         "docker: above 0, the container is killed sooner when memory runs out; below 0 needs an allowance",
         as_in_compose=True,
@@ -296,31 +295,31 @@ class Workload(Record):
         field_types.custom_text_list(FieldReader.read_texts, schema_fragments.TEXT),
         "docker: kernel capabilities to add, which the node's owner must allow",
     )
-    cap_drop: tuple[str, ...] = _field_since_0_2(
+    cap_drop: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.CAPABILITY),
         "docker: kernel capabilities to drop, or ALL",
         as_in_compose=True,
     )
-    security_opt: tuple[str, ...] = _field_since_0_2(
+    security_opt: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.SECURITY),
         "docker: such as no-new-privileges:true; others need the owner's allowance",
     )
-    devices: tuple[str, ...] = _field_since_0_2(
+    devices: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.DEVICE),
         "docker: devices such as /dev/dri, which the node's owner must allow",
     )
-    device_cgroup_rules: tuple[str, ...] = _field_since_0_2(
+    device_cgroup_rules: tuple[str, ...] = _declare_container_field(
         field_types.validated_text_list(options.DEVICE_RULE),
         "docker: such as c 188:* rmw, which the node's owner must allow",
     )
-    sysctls: Mapping[str, str] = _field_since_0_2(
+    sysctls: Mapping[str, str] = _declare_container_field(
         options.SYSCTLS, "docker: kernel settings, which the node's owner must allow"
     )
     pid: str = declare_field(options.NAMESPACE, _describe_namespace("PID"))
     ipc: str = declare_field(options.NAMESPACE, _describe_namespace("IPC"))
-    userns_mode: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("user"))
-    uts: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("UTS"))
-    cgroup: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("cgroup"))
+    userns_mode: str = _declare_container_field(options.NAMESPACE, _describe_namespace("user"))
+    uts: str = _declare_container_field(options.NAMESPACE, _describe_namespace("UTS"))
+    cgroup: str = _declare_container_field(options.NAMESPACE, _describe_namespace("cgroup"))
     runtime: str = declare_field(
         field_types.optional_choice("runc", "kata", default="runc"),
         "containerd: the container runtime",
@@ -343,7 +342,7 @@ class Workload(Record):
         field_types.flag(),
         "vm: boot with UEFI, even if the disk has a loader for a BIOS",
         of=_VM,
-        since="0.3.0",
+        feature="uefi",
     )
     ssh_keys: tuple[str, ...] = declare_field(
         field_types.custom_text_list(
@@ -379,8 +378,8 @@ class Workload(Record):
     def required_features(self) -> Iterator[str]:
         """The features that a site needs for its members."""
         for name, declared in self.get_declared_fields().items():
-            if declared.since and getattr(self, name) != declared.form.default:
-                yield declared.feature or name
+            if declared.feature and getattr(self, name) != declared.form.default:
+                yield declared.feature
 
     @property
     def bundles(self) -> list[str]:
@@ -443,9 +442,6 @@ def _number_hooks(kind: str, unnumbered_hooks: tuple[AnyHook, ...]) -> list[AnyH
     return [replace(hook, kind=kind, number=number) for number, hook in enumerate(unnumbered_hooks, 1)]
 
 
-# The first release that has each feature of a workload.
-FEATURES_SINCE: Final = {
-    declared.feature or name: declared.since
-    for name, declared in Workload.get_declared_fields().items()
-    if declared.since
-}
+WORKLOAD_FEATURES: Final = frozenset(
+    declared.feature for declared in Workload.get_declared_fields().values() if declared.feature
+)

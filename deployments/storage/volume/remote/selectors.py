@@ -11,15 +11,14 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.selectors import get_site_context, get_site_identity
+from capabilities.selectors import get_site_identity
 from capabilities.services import authorize
 from deployments.models import Deployment
 from deployments.spec.ensemble.model import Ensemble, VolumeSpec
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.remote.messages import FILES
-from node.models import Node, Peer, Volume
+from node.models import Node, Volume
 from node.volume.person_keys import (
-    PEOPLE_SINCE,
     append_person_key,
     derive_keeper_folder,
     derive_person_key,
@@ -60,15 +59,6 @@ def require_hosted_volumes(site: Identity, expected: Mapping[str, Collection[str
                 f"have them restored, or begin with an empty one: {DMS} volumes delete {name}",
                 status=409,
             )
-
-
-def explain_legacy_volume_site(node: Node) -> str:
-    """Return why the site of a node can neither show nor delete volumes; empty if it can, or is no partner any more."""
-    peer = Peer.objects.filter(did=node.site).first() if node.site else None
-    if peer is None or peer.has_min_release(PEOPLE_SINCE) or peer.did in get_site_context().ended:
-        return ""
-    runs = f"release {peer.version}" if peer.version else "an earlier release"
-    return f"{peer} runs {runs}, which can neither show nor delete volumes: {PEOPLE_SINCE} can"
 
 
 def map_to_provider_volume_names(

@@ -69,7 +69,6 @@ class AnyOrder(RuleBasedStateMachine):
 
     @initialize(
         luck=st.integers(0, 2**16),
-        whole=st.booleans(),
         staying=st.sets(st.sampled_from(sorted(set(NODES.values())))),
         pin=st.none() | WHICH,
         tight=st.sets(WHICH),
@@ -81,7 +80,6 @@ class AnyOrder(RuleBasedStateMachine):
     def submit(
         self,
         luck: int,
-        whole: bool,
         staying: set[str],
         pin: int | None,
         tight: set[int],
@@ -90,7 +88,7 @@ class AnyOrder(RuleBasedStateMachine):
         weather: Weather,
         pause_s: float,
     ) -> None:
-        self.network, self.staying = self.world(luck, whole=whole), staying
+        self.network, self.staying = self.world(luck), staying
         self.network.weather, self.quiet, self.redundancy = weather, False, redundancy
         self.images = self._seen = 0
         if pin is not None:
@@ -432,9 +430,7 @@ class AmidGpuFaults(AnyOrder):
     @rule(names=st.sets(NAMES, min_size=1), pause_s=PAUSES)
     def let_cards_fail(self, names, pause_s):
         for node, deployment, instance in list(self.network.executions()):
-            # The releases that cannot change a part do not know this cause.
-            is_old = deployment.rows.job is not None and deployment.rows.job.whole
-            if node.works and instance.name in names and not is_old:
+            if node.works and instance.name in names:
                 deployment.worker.end(instance.key, AllocationStatus.FAILED, Cause.GPU_FAILED)
         self._advance_time(pause_s)
 
@@ -525,7 +521,6 @@ def test_a_database_that_had_ended_before_a_move_does_not_start_on_its_former_ma
     state.submit(
         luck=1,
         staying=set(),
-        whole=False,
         pin=None,
         tight={0},
         redundancy={},
@@ -570,7 +565,6 @@ def test_failed_rollback_keeps_working_replicas_of_a_restarted_deployment() -> N
         redundancy={"shop": 1, "post": 1},
         pin=None,
         tight={0, 2},
-        whole=False,
         weather=Weather(lost=0.0, late=0.0, repeated=0.0),
         staying={"memory"},
     )

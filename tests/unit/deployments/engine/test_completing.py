@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -10,8 +9,6 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.spec.ensemble import parse_ensemble
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from node.models import Reservation
 from tests.support.deployments import factories
@@ -108,25 +105,3 @@ def test_compose_restart_policy_decides_whether_a_service_may_complete() -> None
     }
     always = translate_compose("services: {web: {image: a, restart: always}}").ensemble
     assert always is not None and not always.allocations["web"].may_complete
-
-
-@pytest.mark.parametrize(
-    ("version", "kind"),
-    [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10.0", "service"), ("1.0.0", "service")],
-)
-def test_on_failure_service_is_sent_to_release_0_1_as_a_task(version: str, kind: str) -> None:
-    tree = factories.make_ensemble({"web": service("no"), "seed": service("on-failure")})
-    downgraded = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
-    assert {name: spec.type for name, spec in downgraded.allocations.items()} == {
-        "web": "service",
-        "seed": kind,
-    }
-    assert downgraded.allocations["seed"].document()["failure_recovery"] == "one_for_one"
-
-
-@pytest.mark.parametrize(("version", "keeps"), [("0.1.0", False), ("0.2.0", False), ("0.3.0", True)])
-def test_keep_container_is_sent_only_to_releases_that_support_it(version: str, keeps: bool) -> None:
-    ensemble = translate_compose("services: {web: {image: a, volumes: [/cache]}}").ensemble
-    assert ensemble is not None
-    params = downgrade_for_release(ensemble, version).allocations["web"].workload.document()
-    assert ("keep_container" in params, "unnamed_volumes" in params) == (keeps, keeps)

@@ -17,11 +17,9 @@ from deployments.rules import states
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
-    WHOLE,
     FakeProvider,
     again,
     collect_bids,
-    either_release,  # noqa: F401 - a fixture
     hand_over_instance,
     make_messages_due,
     offer_capacity,
@@ -100,14 +98,10 @@ def test_local_instances_stop_before_the_launch_is_placed_again(here: LocalSite,
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
-def is_lease_lifted(there: FakeProvider, release: str) -> bool:
+def is_lease_lifted(there: FakeProvider) -> bool:
     """Return whether the last message has left the site without a lease for anything."""
     last = there.other.seen[-1].payload()
-    return (
-        last["LeaseSeconds"] == 0
-        if release == WHOLE
-        else not any(instance["Leased"] for instance in last["Instances"])
-    )
+    return not any(instance["Leased"] for instance in last["Instances"])
 
 
 def get_poll_lease_s(part: Part, since: timedelta = timedelta()) -> Any:
@@ -122,7 +116,7 @@ def get_poll_lease_s(part: Part, since: timedelta = timedelta()) -> Any:
 
 
 def test_remote_instances_are_leased_until_the_launch_is_complete(
-    here: LocalSite, there: FakeProvider, release: str
+    here: LocalSite, there: FakeProvider
 ) -> None:
     there.states = {"one": "pending"}
     deployment = submit_deployment(here)
@@ -134,12 +128,8 @@ def test_remote_instances_are_leased_until_the_launch_is_complete(
     assert get_poll_lease_s(part, LOST_TIMEOUT + MOMENT) is None
     there.states = {"one": "running"}
     make_messages_due(deployment)
-    assert is_lease_lifted(there, release)
-    assert (
-        get_poll_lease_s(part)
-        == get_poll_lease_s(part, LOST_TIMEOUT + MOMENT)
-        == (0 if release == WHOLE else NUMBERS.job_lease_s)
-    )
+    assert is_lease_lifted(there)
+    assert get_poll_lease_s(part) == get_poll_lease_s(part, LOST_TIMEOUT + MOMENT) == NUMBERS.job_lease_s
 
 
 def test_status_polls_do_not_renew_the_lease_of_a_redeployable_instance(
@@ -150,7 +140,7 @@ def test_status_polls_do_not_renew_the_lease_of_a_redeployable_instance(
 
 
 def test_launch_needs_a_recent_provider_report_to_become_running(
-    here: LocalSite, there: FakeProvider, release: str
+    here: LocalSite, there: FakeProvider
 ) -> None:
     """A disconnected provider stops its part when the lease expires, and only a launch would place it again."""
     there.states = {"one": "pending"}
@@ -165,7 +155,7 @@ def test_launch_needs_a_recent_provider_report_to_become_running(
     make_messages_due(deployment)
     assert again(deployment).status == states.RUNNING
     # The second one lifts the lease.
-    assert (len(there.told), there.told[0], is_lease_lifted(there, release)) == (2, "state", True)
+    assert (len(there.told), there.told[0], is_lease_lifted(there)) == (2, "state", True)
 
 
 def test_silent_site_with_a_completed_part_does_not_delay_completion(

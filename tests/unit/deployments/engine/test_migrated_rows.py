@@ -124,7 +124,7 @@ def running_on_two_sites(old: Earlier) -> Iterator[None]:
         "a": (f"{old.key}_a.a", "run", 1, f"{old.key}-a", False, ""),
         "b": (f"{old.key}_b.b", "run", 1, f"{old.key}-b", True, "node.example"),
     }
-    assert (get_due_message(old.key), Deployment.objects.get(pk=old.key).source) == ("state", "as submitted")
+    assert (get_due_message(old.key), Deployment.objects.get(pk=old.key).source) == ("part", "as submitted")
 
 
 def committing(old: Earlier) -> Iterator[None]:
@@ -134,7 +134,7 @@ def committing(old: Earlier) -> Iterator[None]:
     yield
     deployment_advance(old.key)
     assert (get_due_message(old.key), read_columns(old.key, "desired", "execution_id")) == (
-        "revert",
+        "part",
         {"a": ("retire", "")},
     )
     Part.objects.filter(deployment=old.key).update(state="ended")
@@ -151,7 +151,7 @@ def allocating(old: Earlier) -> Iterator[None]:
     yield
     assert deployment_advance(old.key) == "Committing"
     assert (get_due_message(old.key), read_columns(old.key, "desired")) == (
-        "allocate",
+        "part",
         {"a": "run", "b": "run"},
     )
 
@@ -183,8 +183,8 @@ def updating_with_a_refused_start(old: Earlier) -> Iterator[None]:
     yield
     assert deployment_advance(old.key) == "Updating"
     assert (get_due_message(old.key), read_columns(old.key, "desired")) == (
-        "revert",
-        {"a": "run", "b": "retire"},
+        "part",
+        {"a": "run", "b": "run"},
     )
 
 
@@ -218,7 +218,7 @@ def stopping_on_another_site(old: Earlier) -> Iterator[None]:
     old.allocation("a")
     old.allocation("b", far=True, stop_wanted=True)
     yield
-    assert get_due_message(old.key) == "shutdown"
+    assert get_due_message(old.key) == "part"
 
 
 def stopping(old: Earlier) -> Iterator[None]:
@@ -228,7 +228,7 @@ def stopping(old: Earlier) -> Iterator[None]:
     old.allocation("b", far=True)
     yield
     report_stopped(old.key, "a")
-    assert (deployment_advance(old.key), get_due_message(old.key)) == ("ShuttingDown", "revert")
+    assert (deployment_advance(old.key), get_due_message(old.key)) == ("ShuttingDown", "part")
 
 
 def failing(old: Earlier) -> Iterator[None]:

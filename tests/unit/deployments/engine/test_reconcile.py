@@ -14,7 +14,7 @@ from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules.losses import mark_silent_sites_lost
 from deployments.engine.rules.placement import map_former_machines
-from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor, UpdateFacts
+from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, UpdateFacts
 from deployments.remote.rules.leases import (
     LeasedInstance,
     PartLease,
@@ -166,30 +166,6 @@ def test_successor_of_a_manually_stopped_instance_does_not_start() -> None:
         make_facts("mail:2 db:1", stopped, make_successor("mail", prepared=True), make_instance("db")), NOW
     )
     assert [instance.name for instance in plan.expected.active] == ["db"]
-
-
-def test_legacy_part_counts_as_prepared_once_it_is_committed() -> None:
-    held = make_successor("mail", machine=THERE, desired=Desired.HOLD, current=True)
-    parts = {PART.site: replace(PART, whole=True, state=PartState.COMMITTED)}
-    facts = make_facts(
-        "mail:2", held, parts=parts, predecessors=(Predecessor(id="old", name="shop"),), **LAUNCH
-    )
-    assert plan_actions(reconcile(facts, NOW).expected) == ["stop the former version"]
-
-
-def test_update_on_a_legacy_site_does_not_finish_on_the_first_running_report() -> None:
-    update = UpdateFacts(
-        number=2, previous=1, other=make_facts("mail:1").version, round=0, patience_s=600, changed_at=NOW
-    )
-
-    def after(up_s: int) -> list[str]:
-        instance = make_instance("mail", "2", machine=THERE, up_at=NOW - timedelta(seconds=up_s))
-        parts = {PART.site: replace(PART, whole=True)}
-        return plan_actions(
-            make_facts("mail:2", instance, parts=parts, status=Status.UPDATING, update=update)
-        )
-
-    assert (after(0), after(10)) == ([], ["end the update"])
 
 
 def test_launch_on_standby_does_not_return_to_committing() -> None:

@@ -24,13 +24,11 @@ from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
     deliver_report,
-    either_release,  # noqa: F401 - a fixture
     hand_over_instance,
     make_messages_due,
     simulate_silence,
     start_remote_deployment,
     step_parts,
-    whole_only,
 )
 from tests.support.node.messaging import LocalSite
 
@@ -125,23 +123,6 @@ def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakePro
     assert again(deployment).deadline_at == now - timedelta(hours=2)
 
 
-@whole_only
-def test_lost_legacy_part_is_redeployed_as_a_whole(here: LocalSite, there: FakeProvider) -> None:
-    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
-    nodes = {
-        "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
-        "m": {"allocations": ["two"]},
-    }
-    there.states = {"one": "running", "two": "running"}
-    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
-    lose_sites(deployment)
-    assert again(deployment).status == states.UPDATING
-    assert not list_placed(deployment)
-    reconnect_site(deployment, there)
-    step_parts(deployment)
-    assert get_last_commit(there).keys() == {"one", "two"}
-
-
 def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
     """Return a deployment of which `one` was placed here, and `two` waits for the lost site that it is pinned to."""
     allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
@@ -165,7 +146,6 @@ def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
     return deployment
 
 
-@whole_only
 def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: LocalSite, there: FakeProvider) -> None:
     deployment = redeploy_partially(here, there)
     there.states = {"two": "pending"}
@@ -180,7 +160,6 @@ def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: LocalSite,
     assert again(deployment).status == states.RUNNING
 
 
-@whole_only
 @pytest.mark.parametrize("ended", [False, True])
 def test_instance_without_redeploy_is_placed_again_if_it_has_not_started(
     here: LocalSite, there: FakeProvider, ended: bool
@@ -201,7 +180,6 @@ def test_instance_without_redeploy_is_placed_again_if_it_has_not_started(
     assert list_placed(deployment) == ["one"]
 
 
-@whole_only
 def test_site_is_leased_until_it_confirms_the_start(here: LocalSite, there: FakeProvider) -> None:
     deployment = redeploy_partially(here, there)
     there.states, there.last = {"two": "pending"}, "commit"
@@ -301,20 +279,6 @@ def test_report_from_a_lost_site_clears_its_lost_mark(here: LocalSite, there: Fa
     deliver_report(there, deployment)
     assert Part.objects.get().lost_at is None
     assert deployment.events.filter(text__contains="reports again").exists()
-
-
-@whole_only
-def test_legacy_part_is_redeployed_only_after_its_job_has_ended(here: LocalSite, there: FakeProvider) -> None:
-    """The provider reports the allocation's end before the job's, which must not fail the deployment."""
-    deployment = start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"})
-    there.states = {"one": "terminated"}
-    for status, then in (("ShuttingDown", states.RUNNING), ("Failed", states.UPDATING)):
-        there.status = status
-        report = there.report(deployment.pk, 1, Reason="its machine two is lost")
-        deliver_report(there, deployment, report)
-        deployment_advance(deployment.pk)
-        assert again(deployment).status == then
-    assert deployment.events.filter(text__contains="its machine two is lost").exists()
 
 
 def test_instance_is_redeployed_if_a_status_poll_reveals_its_end(

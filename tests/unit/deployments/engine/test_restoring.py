@@ -26,7 +26,6 @@ from tests.support.deployments.fake_provider import (
     FakeProvider,
     again,
     collect_bids,
-    either_release,  # noqa: F401 - a fixture
     make_messages_due,
     offer_capacity,
     simulate_silence,

@@ -20,12 +20,11 @@ from tests.support.deployments.fake_provider import again, deliver_report, start
 from tests.support.deployments.offline_sites import switch_off
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-@pytest.fixture
-def release(machine):
-    return "0.6.0"
+pytestmark = [
+    pytest.mark.usefixtures("machine"),
+    pytest.mark.slow,
+    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
+]
 
 
 def list_hours(deployment):

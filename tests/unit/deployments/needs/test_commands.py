@@ -27,8 +27,8 @@ UNCHECKED = {
         node/deployment/schedule/set node/deployment/update/promote
     """,
     "Another site sends it, so nobody would read a warning.": """
-        cap/revoke/broadcast deployment/allocate deployment/commit deployment/contract deployment/part
-        deployment/revert deployment/statement deployment/volume/delete deployment/volume/files
+        cap/revoke/broadcast deployment/contract deployment/part
+        deployment/statement deployment/volume/delete deployment/volume/files
         deployment/volume/forget deployment/volume/keep deployment/volume/receive ensemble/{id}/allocation/exec
         ensemble/{id}/allocation/open ensemble/{id}/allocation/restart ensemble/{id}/allocation/shutdown
         ensemble/{id}/allocation/start ensemble/{id}/secrets

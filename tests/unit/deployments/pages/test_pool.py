@@ -16,15 +16,9 @@ from dmsweb.accounts.services import create_user
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu
-from tests.support.deployments.fake_provider import CHANGING
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIVE = {"X-Live": "1"}
-
-
-@pytest.fixture
-def release():
-    return CHANGING
 
 
 @pytest.fixture

@@ -20,7 +20,6 @@ from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
-    CHANGING,
     FakeProvider,
     collect_bids,
     offer_capacity,
@@ -30,11 +29,6 @@ from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
 
 
 def write_ensemble(kind: str = "service", node: dict[str, Any] | None = None, **root: Any) -> str:

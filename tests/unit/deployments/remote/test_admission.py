@@ -175,7 +175,7 @@ def test_ensemble_capability_alone_cannot_start_an_ended_instance(
     with refused("not_authorized"):
         handler(call, asked)
     grant_capabilities(
-        get_site_identity(), site.site.did, ["/dms/deployment/commit"], timedelta(hours=1), action="invoke"
+        get_site_identity(), site.site.did, ["/dms/deployment/part"], timedelta(hours=1), action="invoke"
     )
     handler(call, asked)
     assert site.row("one").status == "pending"

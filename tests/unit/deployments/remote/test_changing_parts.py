@@ -9,8 +9,6 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities import selectors
-from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from deployments.engine.advance import deployment_advance
@@ -22,7 +20,7 @@ from deployments.engine.desired_state import (
 from deployments.entry.behaviors import secrets
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.operations.cleanup import removal
-from deployments.placement.bids.services.rounds import build_site_bid_request, list_excluded_sites
+from deployments.placement.bids.services.rounds import build_site_bid_request
 from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
@@ -38,8 +36,6 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
-    CHANGING,
-    WHOLE,
     FakeJob,
     FakeProvider,
     again,
@@ -47,18 +43,16 @@ from tests.support.deployments.fake_provider import (
     deliver_report,
     make_messages_due,
     offer_capacity,
-    register_provider,
     simulate_silence,
     start_remote_deployment,
     step_parts,
-    whole_only,
 )
-from tests.support.deployments.remote_pair import pair, release
+from tests.support.deployments.remote_pair import pair
 from tests.support.deployments.updates import change_ensemble
 from tests.support.node.messaging import LocalSite
 from workers.remote.results import SiteResultsSource
 
-__all__ = ["pair", "release"]
+__all__ = ["pair"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ANN = {"actor": "did:key:zAnn", "name": "ann"}
@@ -299,53 +293,6 @@ def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_ove
     assert "is over" in deliver_report(there, pair)
 
 
-def test_token_for_only_the_legacy_messages_keeps_the_legacy_protocol(
-    here: LocalSite, there: FakeProvider
-) -> None:
-    Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
-    register_provider(
-        here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert"))
-    )
-    Peer.objects.update(version=CHANGING)
-    selectors.clear_context_cache()
-    start_remote_deployment(here, there)
-    assert "/dms/deployment/part" not in {one.behavior for one in there.other.seen}
-    assert Part.objects.get().whole
-
-
-@whole_only
-def test_legacy_site_is_asked_for_a_second_part_only_after_its_upgrade(
-    pair: Deployment, there: FakeProvider
-) -> None:
-    assert "cannot take a second one" in list_excluded_sites(pair)[there.other.did]
-    Peer.objects.update(version=CHANGING)
-    assert list_excluded_sites(pair) == {}
-    stopped(there, pair, "two")
-    assert wishes(there, pair) == {("one", 1): "run", ("two", 1): "stop"}
-    assert (Part.objects.get().whole, untouched("one"), current("two").status) == (False, True, "terminated")
-
-
-@whole_only
-def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(
-    here: LocalSite, there: FakeProvider
-) -> None:
-    answer = there.other.answer
-
-    def upgrades(envelope: Any) -> Any:
-        Peer.objects.update(
-            version=CHANGING if envelope.behavior.endswith("/commit") or there.committed else WHOLE
-        )
-        return answer(envelope)
-
-    there.other.answer = upgrades
-    deployment = start_remote_deployment(here, there)
-    assert [one.behavior for one in there.other.seen[1:3]] == [
-        "/dms/deployment/commit",
-        "/dms/deployment/part",
-    ]
-    assert wishes(there, deployment) == {("one", 1): "run"}
-
-
 def test_a_successor_runs_there_only_when_it_is_prepared_and_its_predecessor_has_ended(
     here: LocalSite, there: FakeProvider
 ) -> None:
@@ -459,8 +406,6 @@ def test_outdated_instances_are_named_only_in_direct_requests_to_their_site(pair
     told = {"Outdated": {"Instances": ["one~1"], "Back": False}}
     assert build_site_bid_request(request, peer) == request.request | told
     assert "Outdated" not in request.request  # which is what gossip publishes
-    peer.version = WHOLE
-    assert build_site_bid_request(request, peer) == request.request
 
 
 def test_instance_waits_for_the_blocking_instances_reported_by_its_site(

@@ -455,7 +455,8 @@ def test_orchestrator_that_still_wants_the_job_can_change_its_lease(node: Node, 
 
 
 @pytest.mark.parametrize(
-    ("lease_s", "silent_s", "ends"), [(30.0, 40, True), (0.0, 40, False), (0.0, 4 * 3600, True)]
+    ("lease_s", "silent_s", "ends"),
+    [(30.0, 40, True), (0.0, 40, False), (0.0, NUMBERS.job_orphaned_s + 1, True)],
 )
 def test_orphaned_job_ends_after_its_lease_or_the_orphan_timeout(
     node: Node, other: Identity, lease_s: float, silent_s: int, ends: bool

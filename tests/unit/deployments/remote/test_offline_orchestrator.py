@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
-from capabilities.config.numbers import Numbers
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Bid, Job
@@ -21,7 +20,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.slow]
 
 @pytest.fixture
 def guest(machine, site):
-    Peer.objects.create(did=site.site.did, version="0.5.0")
+    Peer.objects.create(did=site.site.did)
     return site
 
 
@@ -47,18 +46,6 @@ def test_offline_limit_of_the_bid_outlasts_a_change_of_the_preference(machine, n
     assert not guest.row("two").stopping
     stay_on(machine, node, DAY + 1)
     assert guest.row("two").paused
-
-
-def test_site_of_an_earlier_release_keeps_the_three_hour_offline_limit(machine, node, guest):
-    Peer.objects.update(version="0.4.0")
-    guest.run("two")
-    stay_on(machine, node, 3 * HOUR + 1)
-    assert "was silent" in guest.job.failure
-
-
-def test_explicit_setting_holds_for_all_releases():
-    numbers = Numbers.from_environment({"DMS_JOB_ORPHANED_S": "120"})
-    assert numbers.job_orphaned_s == numbers.job_orphaned_earlier_s == 120
 
 
 def test_own_downtime_neither_adds_to_nor_resets_the_offline_time_of_a_guest(machine, node, guest):

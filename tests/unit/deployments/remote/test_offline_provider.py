@@ -22,7 +22,7 @@ from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.capability.rules.money import Money
-from node.models import Notice, Peer
+from node.models import Notice
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
@@ -40,13 +40,12 @@ from workers.remote import logs
 from workers.tasks import monitor
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [
+    pytest.mark.usefixtures("machine"),
+    pytest.mark.slow,
+    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
+]
 DIGEST = "c" * 64
-
-
-@pytest.fixture
-def release(machine):
-    return "0.5.0"
 
 
 @pytest.fixture(autouse=True)
@@ -214,15 +213,6 @@ def test_evicted_task_waits_for_its_results_and_then_continues_with_them(here, t
     deployment_advance(deployment.pk)
     place_again(deployment)
     assert again(deployment).status == "Running" and list_sent_checkpoints(there, deployment) == [DIGEST]
-
-
-def test_checkpoint_is_not_sent_to_a_site_that_does_not_support_it(here, there):
-    deployment = run_task(here, there)
-    interrupt(there, deployment, "evicted")
-    store_checkpoint(list_due_checkpoints().get(), DIGEST)
-    Peer.objects.update(version="0.4.0", greeted_at=timezone.now())
-    deployment_advance(deployment.pk)
-    assert "checkpoint needs release 0.5.0" in str(again(deployment).reasons)
 
 
 def test_task_can_opt_out_of_resuming_from_its_results(here, there):

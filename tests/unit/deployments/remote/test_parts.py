@@ -27,12 +27,10 @@ from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
-    PORTS,
     FakeProvider,
     again,
     collect_bids,
     deliver_report,
-    either_release,  # noqa: F401 - a fixture
     make_messages_due,
     start_remote_deployment,
     step_parts,
@@ -55,11 +53,7 @@ def test_remote_deployment_is_placed_committed_allocated_and_tracked(
     assert there.told[:3] == ["request", "commit", "allocate"]
     assert again(deployment).status == states.RUNNING
     row = Allocation.objects.get()
-    assert (row.status, row.node.site, row.ports) == (
-        "running",
-        there.other.did,
-        PORTS["one"][:0] or row.ports,
-    )
+    assert (row.status, row.node.site) == ("running", there.other.did)
     assert row.node.location == {"continent": "Asia"}
     bid = Bid.objects.get(verdict=Bid.Verdict.WON)
     assert bid.node == row.node and bid.cost is not None and bid.why["check"] == "won"

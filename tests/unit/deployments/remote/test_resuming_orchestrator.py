@@ -46,15 +46,14 @@ from tests.support.reports import report_prepared
 from workers.tasks import streams
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [
+    pytest.mark.usefixtures("machine"),
+    pytest.mark.slow,
+    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
+]
 FIRST, SECOND = "c" * 64, "d" * 64
 EVICTED = {"status": "terminated", "wanted": False, "given_back": "taken back", "paused": True}
 EVICTED |= {"interruption": "evicted", "execution_id": "first"}
-
-
-@pytest.fixture
-def release(machine):
-    return "0.6.0"
 
 
 @pytest.fixture(autouse=True)
@@ -249,21 +248,9 @@ def test_start_resumes_from_results_unless_the_job_finished_or_its_program_faile
     assert last_request(there, deployment)["Continues"] is continues
 
 
-@pytest.mark.parametrize("release", ["0.5.0"])
-def test_older_lender_gets_no_new_fields_and_the_timeline_says_what_is_lost(here, there):
-    deployment = run_job(here, there)
-    assert not {"Resume", "Continues"} & last_request(there, deployment).keys()
-    assert "After a shutdown or a stop" in deployment.events.get(code="site_discards_results").text
-
-
 @pytest.mark.parametrize(
-    ("release", "execution", "warning"),
-    [
-        ("0.6.0", {}, ""),
-        ("0.6.0", {"read_only": True}, "starts without its results after an interruption"),
-        ("0.5.0", {}, "keeps its results only through an eviction or a move"),
-        ("0.4.0", {}, "starts without its results after any interruption"),
-    ],
+    ("execution", "warning"),
+    [({}, ""), ({"read_only": True}, "starts without its results after an interruption")],
 )
 def test_plan_says_when_a_job_would_start_without_its_results(here, there, execution, warning):
     job = factories.make_allocation(

@@ -22,7 +22,7 @@ from deployments.storage.volume.remote.selectors import require_hosted_volumes
 from deployments.storage.volume.remote.services import assign_remote_volume, sync_remote_volumes
 from deployments.storage.volume.removal import delete_volume
 from node.actors.invocation import invoke
-from node.models import Peer, Volume
+from node.models import Volume
 from node.peers.rules.delivery import Unreachable
 from node.volume.person_keys import (
     append_person_key,
@@ -59,8 +59,7 @@ def sent(there: FakeProvider) -> str:
 
 @pytest.fixture
 def stored(here: LocalSite, there: FakeProvider) -> str:
-    """The name of the root's volume `data` at the provider, which runs this release."""
-    Peer.objects.update(version="0.3.0")
+    """The name of the root's volume `data` at the provider."""
     return append_person_key("data", derive_person_key(here.root.did, there.other.did))
 
 
@@ -70,15 +69,6 @@ def test_volume_names_with_a_person_key_are_valid_and_distinct(one: str, other: 
     assert VOLUME_NAME.fullmatch(append_person_key(one.ljust(128, "x"), key))
     assert split_person_key(append_person_key(one, key))[1] == key
     assert (append_person_key(one, key) == append_person_key(other, key)) is (one == other)
-
-
-@across
-def test_earlier_release_gets_the_person_key_only_in_the_volume_name(
-    here: LocalSite, there: FakeProvider, stored: str
-) -> None:
-    Peer.objects.update(version="0.2.0")
-    start_remote_deployment(here, there, **mounting())
-    assert sent(there) == stored and not {"Person", "Volumes"} & there.committed.keys()
 
 
 @across

@@ -31,7 +31,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from node.actors.registry import Call
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
-from node.models import Node, Peer, Reservation
+from node.models import Node, Reservation
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, allocate, commit
 from tests.support.reports import report_prepared
@@ -279,13 +279,14 @@ def test_messages_reach_the_instance_whose_round_they_name(site: FakeOrchestrato
         assert [one["ram_used_bytes"] for one in usage.samples] == used
 
 
-def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: FakeOrchestrator) -> None:
+def test_job_from_before_generations_continues_with_the_first_wanted_part(site: FakeOrchestrator) -> None:
     site.bid(1, "one", "two")
     commit(site.site, site.node, site.tree)
     allocate(site.site, lease_s=20)
     for name in ("one", "two"):
         factories.started(site.row(name))
-    assert respond_with_job_report(ID, timezone.now()).generation is None
+    Job.objects.update(generation=0)
+    assert respond_with_job_report(ID, timezone.now()).generation == 0
     site.generation = 4
     site.wish("run", "one", leased=True).wish("run", "two", leased=False).send()
     assert (
@@ -299,13 +300,6 @@ def test_legacy_job_keeps_running_when_its_orchestrator_is_upgraded(site: FakeOr
     )
     silent_for(21)
     assert (site.row("one").stopping, runs(site.row("two"))) == (True, True)
-
-
-def test_legacy_commit_is_started_by_a_part_request_after_an_upgrade(site: FakeOrchestrator) -> None:
-    site.bid(1, "one", "two")
-    commit(site.site, site.node, site.tree)
-    site.wish("run", "one", "two").send()
-    assert Allocation.objects.exclude(execution_id="").count() == Reservation.objects.count() == 2
 
 
 def test_restored_provider_does_not_start_instances_it_has_no_record_of(site: FakeOrchestrator) -> None:
@@ -334,7 +328,6 @@ def test_late_report_response_does_not_stop_a_job_that_was_restarted(site: FakeO
 
 
 def test_kept_container_is_removed_when_its_instance_is_omitted(site: FakeOrchestrator) -> None:
-    Peer.objects.create(did=site.site.did, version="0.3.0")
     execution = {"type": "docker", "image": "web:1", "keep_container": True}
     site.tree["allocations"]["one"] |= {"executor": "docker", "execution": execution}
     site.run("one")

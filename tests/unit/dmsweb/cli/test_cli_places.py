@@ -17,9 +17,7 @@ from dmsweb.cli.common.progress import ERASE
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
-from dmsweb.cli.main import run
 from dmsweb.cli.run.start_progress import StartProgress
-from dmsweb.client.errors import SiteRefusal
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
@@ -113,21 +111,6 @@ def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):
 def test_error_message_is_printed_unchanged(capsys):
     Output().print_problem({"detail": "worker has no here.txt", "status": 404})
     assert capsys.readouterr().err == "dms: worker has no here.txt\n"
-
-
-def test_request_is_not_retried_without_the_machine_name_on_an_older_site(monkeypatch, capsys, tmp_path):
-    payloads = []
-
-    def refuse(session, path, payload, timeout_s):
-        payloads.append(payload)
-        raise SiteRefusal({"errors": [{"check": "extra_forbidden", "path": "On"}]}, 400)
-
-    monkeypatch.setenv("DMS_HOME", str(tmp_path))
-    monkeypatch.setattr(Session, "_invoke", refuse)
-    monkeypatch.setattr(Session, "get", lambda session, path: {})  # its /me/ names no release
-    assert run(["run", "-d", "--yes", "--on", "gpu-pc", "mine"]) == 125
-    assert [payload["On"] for payload in payloads] == ["gpu-pc"]
-    assert "before release 0.5" in capsys.readouterr().err
 
 
 def test_destination_and_actor_options_accept_a_machine_name(dms, machine):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -14,8 +13,6 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import parse_ensemble
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.selection.model import SelectionRequest
@@ -225,15 +222,3 @@ def test_mounted_file_keeps_its_mtime(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
     (file,) = ensemble.allocations["web"].workload.document()["files"]
     assert file["bundle"] == scan_into_bundle(project / "app" / "main.py", dated=True, owned=True).digest
-
-
-def test_inline_file_includes_its_mtime_except_for_earlier_releases() -> None:
-    file = {"path": "/main.py", "content": "print(1)", "modified": "1700000000.25"}
-    resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
-    execution = {"type": "docker", "image": "x", "files": [file]}
-    one = {"type": "task", "executor": "docker", "resources": resources, "execution": execution}
-    tree = {"version": "V1", "allocations": {"one": one}, "nodes": {"here": {"allocations": ["one"]}}}
-    ensemble = parse_ensemble(json.dumps(tree)).require_ensemble()
-    for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
-        (sent,) = downgrade_for_release(ensemble, version).allocations["one"].workload.document()["files"]
-        assert sent.get("modified") == time

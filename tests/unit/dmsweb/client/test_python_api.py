@@ -156,7 +156,6 @@ def test_price_above_the_limit_is_refused_before_the_upload_unless_accepted(
 ) -> None:
     call = Mock(side_effect=[{"Ask": "2 EUR"}, Refusal(ABOVE_LIMIT, "2 EUR"), {"EnsembleID": "abc"}])
     monkeypatch.setattr(Transport, "call", call)
-    monkeypatch.setattr(Transport, "get", Mock(return_value={"release": "0.6.0"}))
     with pytest.raises(Refusal, match="accept_price=True"):
         Client(url, "token").run("alpine", upload=".")
     assert Client(url, "token").run("alpine", accept_price=True).id == "abc"

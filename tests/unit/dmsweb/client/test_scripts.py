@@ -28,7 +28,6 @@ class Site:
     """Records what is sent to a site."""
 
     call: Mock
-    release: dict
     files: set = field(default_factory=set)
 
     @property
@@ -46,14 +45,13 @@ class Site:
 
 @pytest.fixture
 def site(monkeypatch: pytest.MonkeyPatch) -> Site:
-    site = Site(Mock(return_value={"EnsembleID": "ab" * 32}), {"release": "0.7.0"})
+    site = Site(Mock(return_value={"EnsembleID": "ab" * 32}))
 
     def record_upload(session, upload):
         site.files = list_sent_files(upload.folder, upload.selection)
         return "cd" * 32, 0
 
     monkeypatch.setattr(Transport, "call", site.call)
-    monkeypatch.setattr(Transport, "get", Mock(return_value=site.release))
     monkeypatch.setattr(single_task, "upload_or_fetch_folder", record_upload)
     return site
 
@@ -134,13 +132,6 @@ def test_project_that_uv_cannot_install_is_told_to_use_an_image(site, top, capsy
     write_files(top, [name])
     site.submit("train.py", code=125)
     assert "run --upload . IMAGE" in capsys.readouterr().err
-
-
-def test_site_that_would_ignore_the_packages_gets_nothing(site, capsys):
-    site.release["release"] = "0.6.0"
-    site.submit("train.py", code=125)
-    assert "upgrade the site" in capsys.readouterr().err
-    assert not site.files
 
 
 def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch):

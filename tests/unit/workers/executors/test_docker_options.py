@@ -228,4 +228,4 @@ def test_compose_cpuset_reaches_the_engine_and_requires_a_current_release() -> N
     ensemble = translate_compose("services: {web: {image: app, cpuset: '0-1'}}").ensemble
     asked = make_request(workload=ensemble.allocations["web"].workload)
     assert container.build_container_document(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
-    assert "cpuset" in RequestedEnsemble.from_ensemble(ensemble).later_features
+    assert "cpuset" in RequestedEnsemble.from_ensemble(ensemble).nodes[0].features

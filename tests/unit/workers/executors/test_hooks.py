@@ -31,7 +31,7 @@ def test_a_privileged_hook_needs_the_allowance_and_a_later_release(kind: str) ->
     assert [one.check for one in list_execution_violations(params, (), (), path="web")] == [
         "confinement.privileged"
     ]
-    assert kind in RequestedEnsemble.from_ensemble(done.ensemble).later_features
+    assert kind in RequestedEnsemble.from_ensemble(done.ensemble).nodes[0].features
 
 
 @pytest.mark.parametrize(

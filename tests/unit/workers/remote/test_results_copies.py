@@ -354,7 +354,6 @@ def test_only_jobs_on_online_machines_of_current_releases_are_copied(job, here):
     Allocation.objects.update(version=factories.submit_ensemble(here.node, here.person, tree).version)
     assert results_copies.list_due_copies() == [job.row.pk]
     for model, change, undo in (
-        (Peer, {"version": "0.5.0"}, {"version": "0.6.0"}),
         (Part, {"left_at": timezone.now()}, {"left_at": None}),
         (Allocation, {"node": here.node}, {"node": job.row.node}),
     ):
@@ -436,8 +435,6 @@ def test_summary_says_why_there_is_no_copy_and_does_not_ask_an_offline_machine(j
     assert "about every 10 min" in summary.copy.reason
     copy_services.report_copy_failure(job.row, "the disk is too full")
     assert summarize(job).copy.reason == "The last copy failed: the disk is too full."
-    Peer.objects.update(version="0.5.0")
-    assert "earlier release" in summarize(job).copy.reason
 
 
 @pytest.mark.parametrize(("copied_attempt", "expected"), [(1, b"ended"), (2, WEIGHTS)], ids=["ended", "copy"])

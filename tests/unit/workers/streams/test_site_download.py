@@ -76,7 +76,6 @@ def link(here, there, row, tmp_path):
         upsert_peer(
             there.record(addresses=[f"http://127.0.0.1:{listener.getsockname()[1]}"]), Peer.Via.JOINED
         )
-        Peer.objects.update(version="0.5.0")
         thread = threading.Thread(target=server.run, args=([listener],))
         thread.start()
         yield SimpleNamespace(
@@ -103,11 +102,9 @@ def count_requests(there) -> tuple[int, int]:
     return tickets, len(there.seen) - tickets
 
 
-@pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 2)), ("0.4.0", (0, 12))])
-def test_content_is_sent_in_one_stream_unless_the_site_is_older(link, there, release, requests):
-    Peer.objects.update(version=release)
+def test_content_is_sent_in_one_stream(link, there):
     assert fetch_file(link) == CONTENT
-    assert count_requests(there) == requests
+    assert count_requests(there) == (1, 2)
 
 
 @pytest.mark.parametrize("obstacle", ["no route", "no slot", "expired ticket"])
@@ -199,9 +196,7 @@ def test_owner_storage_limit_applies_to_streamed_downloads(link, monkeypatch):
     assert link.target.size < len(CONTENT)
 
 
-@pytest.mark.parametrize(("release", "requests"), [("0.5.0", (1, 1)), ("0.4.0", (0, 11))])
-def test_results_resume_at_an_offset_of_the_same_version(link, there, row, release, requests):
-    Peer.objects.update(version=release)
+def test_results_resume_at_an_offset_of_the_same_version(link, there, row):
     Allocation.objects.update(status="completed", spec=make_spec_document(results=["out"]))
     archive = get_attempt_folder(row, 1) / RESULTS
     archive.parent.mkdir(parents=True)
@@ -209,7 +204,7 @@ def test_results_resume_at_an_offset_of_the_same_version(link, there, row, relea
     source = SiteResultsSource(row, there.did)
     info = source.fetch_info()
     assert b"".join(source.read(info, 777)) == CONTENT[777:]
-    assert count_requests(there) == requests
+    assert count_requests(there) == (1, 1)
 
     content = source.read(info, 0)
     os.utime(archive, (1, 1))
@@ -226,9 +221,7 @@ def charged(monkeypatch):
     return sizes
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.4.0"])
-def test_uploads_and_results_of_guests_wait_for_the_rate_limit(link, there, row, charged, release):
-    Peer.objects.update(version=release)
+def test_uploads_and_results_of_guests_wait_for_the_rate_limit(link, there, row, charged):
     assert fetch_file(link) == CONTENT
     assert sum(charged) == pytest.approx(len(CONTENT), rel=0.01)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.bids.rules.request import LATER_FEATURES, RequestedEnsemble
+from deployments.placement.bids.rules.request import FEATURES, RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
 from deployments.rules.versions import build_desired_allocations
 from node.firewall.decline_reasons import list_firewall_decline_reasons
@@ -100,7 +100,7 @@ def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
         factories.parse_or_refuse(make_container_ensemble(egress="none"))[0]
     )
     assert request.nodes[0].document()["Allowances"] == ["egress"]
-    assert LATER_FEATURES["egress"] == "0.3.0"
+    assert "egress" in FEATURES
 
 
 def test_update_to_egress_none_replaces_the_instances():

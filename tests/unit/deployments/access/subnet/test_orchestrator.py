@@ -142,7 +142,7 @@ def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
     tree = make_spread_ensemble(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
     deployment = machines.settle(factories.submit_ensemble(nodes[0], factories.make_owner(), tree))
     assert {one.name for one in plan().names} == {"web", "db"}
-    assert f"{nodes[0].name} runs an earlier release" in list_placement_warnings(deployment)[0].message
+    assert f"{nodes[0].name} lacks the programs" in list_placement_warnings(deployment)[0].message
 
 
 def test_subnet_that_one_machine_cannot_use_is_replaced(nodes: Nodes, machines: FakeRouters) -> None:

@@ -28,8 +28,6 @@ from node.peers.services import sending
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
 from tests.support.deployments.fake_provider import (
-    CHANGING,
-    WHOLE,
     FakeProvider,
     again,
     collect_bids,
@@ -48,11 +46,6 @@ from tests.support.deployments.updates import run_worker_step
 from tests.support.node.messaging import LocalSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
 
 
 class Pair:
@@ -105,18 +98,6 @@ def test_remote_site_gets_the_plan_with_the_commit_and_starts_when_the_link_is_u
     assert (deployment.status, list_placement_warnings(deployment)) == (states.RUNNING, [])
     assert pair.plans[-1] == Router.objects.get().parsed_plan
     assert {one.name for one in pair.plans[-1].names} == {"web", "one"}
-
-
-@pytest.mark.parametrize("release", [WHOLE])
-@pytest.mark.parametrize("router", ["", "theirs"], ids=["an earlier release", "a token for its messages"])
-def test_site_that_cannot_update_a_job_gets_no_plan_and_is_not_waited_for(
-    here: LocalSite, there: FakeProvider, router: str
-) -> None:
-    there.router = router
-    pair = Pair(here, there)
-    deployment = pair.settle()
-    assert (deployment.status, pair.plans) == (states.RUNNING, [])
-    assert "names do not reach across" in list_placement_warnings(deployment)[0].message
 
 
 def test_site_reports_only_for_its_own_nodes_and_a_bad_report_keeps_the_job(

@@ -27,7 +27,6 @@ from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.services import contracts, statements
 from deployments.models import Contract
 from node.actors.registry import Call
-from node.models import Peer
 from tests.support.deployments.billing import BY_TIME, DAY, HOUR, PartnerSite
 from tests.support.examples import count_examples
 from tests.support.node.fake_site import FakeSite
@@ -269,11 +268,6 @@ def test_invalid_terms_are_refused_with_each_bad_field(node, lab):
     ]
     assert refused(lambda: create(node, participants={})).code == "invalid_contract"
     assert refused(lambda: create(node, participants={"provider": "did:key:zUnknown"})).code == "not_found"
-
-
-def test_a_site_of_an_earlier_release_gets_no_proposal(node, lab):
-    Peer.objects.update(version="0.2.0", greeted_at=timezone.now())
-    assert refused(create, node).code == "earlier_release"
 
 
 def test_any_timing_of_actions_gives_only_valid_state_transitions(lab):

@@ -29,8 +29,6 @@ from node.volume.person_keys import derive_person_key
 from tests.support.deployments import factories, updates
 from tests.support.deployments.billing import DAY, HOUR, PartnerSite, make_charged_span, read_meter
 from tests.support.deployments.fake_provider import (
-    CHANGING,
-    WHOLE,
     again,
     collect_bids,
     deliver_report,
@@ -43,11 +41,6 @@ from tests.support.deployments.fake_provider import (
 from tests.support.node.fake_site import FakeSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-@pytest.fixture
-def release(machine):
-    return CHANGING
 
 
 @pytest.fixture
@@ -122,18 +115,6 @@ def test_lost_site_is_metered_until_given_up_and_corrected_by_its_report(machine
     assert read_meter()[0] == 100
     tells(there, deployment, (begin, begin + 23))
     assert read_meter()[0] == 23
-
-
-@pytest.mark.parametrize("release", [WHOLE])
-def test_site_of_an_earlier_release_is_metered_from_its_starts_and_ends(machine, here, there):
-    there.price = "0.36"
-    deployment = start_remote_deployment(here, there)
-    machine.passes(2 * HOUR)
-    report = there.report(deployment.pk)
-    ended = (timezone.now() - timedelta(hours=1)).isoformat()
-    report["Allocations"][0] |= {"status": "failed", "ended_at": ended}
-    deliver_report(there, deployment, report)
-    assert read_meter() == (HOUR, "0.36 EUR")
 
 
 def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):

@@ -22,7 +22,6 @@ from node.models import Peer
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, PartnerSite
 from tests.support.deployments.fake_provider import (
-    CHANGING,
     deliver_report,
     offer_capacity,
     start_remote_deployment,
@@ -44,11 +43,6 @@ STEP = st.tuples(
     st.tuples(st.just("starts_or_ends"), st.sampled_from(["", *NAMES])),
     st.tuples(st.just("passes"), st.integers(0, 40)),
 ).flatmap(st.permutations)
-
-
-@pytest.fixture
-def release(machine):
-    return CHANGING
 
 
 class History:

@@ -166,16 +166,6 @@ def test_no_statement_is_created_while_no_site_has_confirmed_the_clock(lab, mach
     assert not Statement.objects.exists()
 
 
-def test_a_site_of_an_earlier_release_gets_no_statement(lab, machine):
-    make_charged_span(lab.did, BEGIN, HOUR).save()
-    Peer.objects.update(version="0.2.0")
-    machine.passes(40 * DAY)
-    assert lab.claim() is None
-    assert (
-        refused(statements.close_billing_period, Peer.objects.get(), timezone.now()).code == "earlier_release"
-    )
-
-
 def test_altered_statement_is_refused_as_altered(lab, claim):
     body = claim.paper.statement
     fewer = body.model_copy(update={"lines": body.lines[:1]}).with_requestor_readings({})

@@ -17,8 +17,8 @@ from tests.unit.deployments.engine.any_order.network import Network, Step
 class WithData(Network):
     """Each start and each end of `db` writes a number. Only a loss lets it go on without what it has written."""
 
-    def __init__(self, seed: int, *, whole: bool) -> None:
-        super().__init__(seed, whole=False)  # a site of an earlier release copies no volume
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
         self.missed: list[str] = []  # the instances that began without some of it
         self._written: frozenset[int] = frozenset()
         self._numbers = itertools.count()

@@ -81,11 +81,11 @@ class Network(World):
 
     up_s = 2.0
 
-    def __init__(self, seed: int, *, whole: bool) -> None:
+    def __init__(self, seed: int) -> None:
         super().__init__(random.Random(seed))
         self.home = self.add_site("home", 3)
         self.add_site("near", 2)
-        self.add_site("far", 1, whole=whole)
+        self.add_site("far", 1)
         self.pins: dict[str, Node] = {}  # by ensemble node
         self.tight: set[Node] = set()  # these have no capacity for two versions
         self.single: set[str] = set()  # the hashes of allocations that never start beside another version
@@ -157,9 +157,7 @@ class Network(World):
 
     def stepped(self, deployment: Deployment, plan: StepPlan) -> None:
         here = (instance for owner in self.deployments() for instance in owner.rows.live if not instance.site)
-        prepared = frozenset(
-            instance.key for instance in here if instance.prepared or self._only_commits(instance)
-        )
+        prepared = frozenset(instance.key for instance in here if instance.prepared)
         running = frozenset(key for node in self.nodes.values() for key in node.executions)
         self.steps.append(Step(deployment, plan, self.loop.now, prepared, running))
 
@@ -187,7 +185,3 @@ class Network(World):
         # The former one of two that run side by side may restart.
         later = max(running, new, key=lambda instance: instance.round)
         return running.name == new.name and (running.hash == new.hash or later.hash in self.single)
-
-    def _only_commits(self, instance: Instance) -> bool:
-        """Return whether an instance is on a site of an earlier release, which only reserves capacity."""
-        return self.nodes[instance.machine.id].site.whole

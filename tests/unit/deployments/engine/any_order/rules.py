@@ -87,8 +87,8 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
 def failures_affect_only_their_ensemble_node(step: Step) -> None:
     """What is done to an instance would also be done if the other ensemble nodes and their sites did not exist."""
     facts = step.plan.facts
-    if facts.launching or (facts.job is not None and facts.job.whole):
-        return  # these are all or nothing
+    if facts.launching:
+        return  # a launch is all or nothing
     lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
     # An update is about the whole deployment.
     affected = [
@@ -96,11 +96,7 @@ def failures_affect_only_their_ensemble_node(step: Step) -> None:
         for instance in _list_deactivated(step.plan)
         if not (instance.phase in BESIDE or get_target_facts(step).is_outdated(instance))
     ]
-    for node in {
-        instance.node
-        for instance in affected
-        if instance.site not in lost and not facts.is_on_legacy_site(instance)
-    }:
+    for node in {instance.node for instance in affected if instance.site not in lost}:
         own = tuple(instance for instance in facts.instances if instance.node == node)
         alone = replace(
             facts,
@@ -122,7 +118,7 @@ def failures_affect_only_their_ensemble_node(step: Step) -> None:
 
 def check_eviction_keeps_files(step):
     facts = get_target_facts(step)
-    if facts.launching or facts.update or (facts.job and facts.job.whole):
+    if facts.launching or facts.update:
         return
     retired = {instance.key for instance in step.plan.expected.instances if instance.retired}
     for instance in facts.current.values():
@@ -151,7 +147,7 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     # The instances of a bad version stay if going back has failed, too.
     flaws = {network.flaws.get(allocation.hash) for allocation in (*facts.version.values(), *facts.live)}
     hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
-    if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
+    if facts.status is Status.UPDATING and hopeless:
         return
     if not standby.count_missing_standbys(facts):
         plan = reconcile(facts, network.now)
@@ -231,16 +227,5 @@ def has_cause(step: Step, instance: Instance) -> bool:
     if facts.desired is Desired.STOP or instance.machine.reclaimed:
         return True
     if (job := facts.job) is None:
-        return facts.launching or facts.is_on_legacy_site(instance)  # these are all or nothing
-    return job.whole or (
-        instance.leased and get_step_time(step) > job.confirmed_at + timedelta(seconds=job.lease_s)
-    )
-
-
-def _needs_a_second_part(network: Network, facts: DeploymentFacts) -> bool:
-    """Return whether something can only be placed on a site that runs a whole part, and takes no second one."""
-    busy = [instance for instance in facts.live if instance.site and facts.parts[instance.site].whole]
-    bound = {instance.node for instance in busy} | {
-        name for name, node in network.pins.items() if busy and node.site.whole
-    }
-    return not bound.isdisjoint(facts.list_ensemble_nodes(facts.missing))
+        return facts.launching  # a launch is all or nothing
+    return instance.leased and get_step_time(step) > job.confirmed_at + timedelta(seconds=job.lease_s)

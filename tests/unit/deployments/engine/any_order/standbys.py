@@ -67,10 +67,7 @@ def all_needed_standbys_exist(network: Network, deployment: Orchestrated) -> Non
         if Flaw.TOO_LARGE not in _flaws(network, deployment):
             assert len(spares) == (wanted.standbys if primaries else 0), f"{name} has {len(spares)} standbys"
         assert len({instance.machine.id for instance in spares} - primaries) == len(spares)
-        assert all(
-            instance.prepared and instance.hash == wanted.hash and not facts.is_on_legacy_site(instance)
-            for instance in spares
-        )
+        assert all(instance.prepared and instance.hash == wanted.hash for instance in spares)
 
 
 def _flaws(network: Network, deployment: Orchestrated) -> set[Flaw | None]:

@@ -24,10 +24,7 @@ def a_start_first_service_keeps_serving(step: Step) -> None:
     for instance in _list_replaced(step):
         others = [new for new in facts.active if not facts.is_outdated(new)]
         moves = any(new.node == instance.node and new.machine.id != instance.machine.id for new in others)
-        lacks_capacity = any(
-            instance.name in new.blocked_by or (new.name == instance.name and facts.is_on_legacy_site(new))
-            for new in others
-        )
+        lacks_capacity = any(instance.name in new.blocked_by for new in others)
         if not (
             facts.version[instance.name].gap(back=_is_rolling_back(facts))
             or lacks_capacity
@@ -95,11 +92,7 @@ def a_completed_task_runs_again_only_if_it_has_changed(step: Step) -> None:
     if facts.update is None or step.plan.expected.update is None:
         return
     done = (instance for instance in facts.current.values() if instance.status is AllocationStatus.COMPLETED)
-    for instance in (
-        instance
-        for instance in done
-        if not (facts.is_outdated(instance) or instance.retired or facts.is_on_legacy_site(instance))
-    ):
+    for instance in (instance for instance in done if not (facts.is_outdated(instance) or instance.retired)):
         assert not step.plan.expected.current[instance.name].retired or instance.phase is Phase.RESUMING, (
             f"{instance.key} is retired"
         )

@@ -17,7 +17,6 @@ from deployments.rules import states
 from deployments.rules.versions import build_desired_allocations
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from deployments.statements.requests import StopRequested
 from tests.support import reports
@@ -162,15 +161,13 @@ def test_service_that_uses_another_waits_for_all_its_replicas_to_start(member: s
         ("healthcheck: {test: x}", "started", True),
     ],
 )
-def test_earlier_release_is_asked_to_bid_unless_it_would_wait_longer(
+def test_wait_for_is_a_feature_only_if_depends_on_would_wait_longer(
     db: str, condition: str, later: bool
 ) -> None:
     web = f"{{image: a, depends_on: {{db: {{condition: service_{condition}}}}}}}"
     ensemble = translate_compose(f"services:\n  db: {{image: a, {db}}}\n  web: {web}").ensemble
     assert ensemble is not None
-    assert ("wait_for" in RequestedEnsemble.from_ensemble(ensemble).later_features) == later
-    earlier = downgrade_for_release(ensemble, "0.2.0").allocations["web"].document()
-    assert (earlier["depends_on"], "wait_for" in earlier) == (["db"], False)
+    assert ("wait_for" in RequestedEnsemble.from_ensemble(ensemble).nodes[0].features) == later
 
 
 def test_changing_only_a_wait_condition_replaces_no_instance() -> None:

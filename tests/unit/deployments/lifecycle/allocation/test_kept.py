@@ -163,20 +163,17 @@ def test_container_stays_after_disk_limit_and_starts_only_if_its_files_fit(stopp
     assert stopped.allocations.get().status == "pending"
 
 
-@pytest.mark.parametrize(
-    ("version", "status", "stays"),
-    [("0.3.0", states.COMPLETED, True), ("0.2.0", states.COMPLETED, False), ("0.2.0", states.RUNNING, True)],
-)
-def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
-    stopped: Deployment, version: str, status: str, stays: bool
+@pytest.mark.parametrize("release", ["", "0.2.0", "0.6.0"])
+def test_ended_job_keeps_its_container_whatever_release_its_site_runs(
+    stopped: Deployment, release: str
 ) -> None:
-    Peer.objects.create(did=SITE, version=version)
-    Deployment.objects.update(site=SITE, status=status)
-    assert bool(map_kept_containers([stopped.pk])[stopped.pk]) == stays
+    Peer.objects.create(did=SITE, version=release)
+    Deployment.objects.update(site=SITE, status=states.COMPLETED)
+    assert map_kept_containers([stopped.pk])[stopped.pk]
 
 
 def test_provider_keeps_no_container_after_the_agreement_ends(stopped: Deployment) -> None:
-    Peer.objects.create(did=SITE, version="0.3.0")
+    Peer.objects.create(did=SITE)
     Deployment.objects.update(site=SITE)
     record_agreement_end(SITE)
     assert map_kept_containers([stopped.pk])[stopped.pk] == []

@@ -11,9 +11,8 @@ from typing import Any
 
 import pytest
 
-from deployments.placement.bids.rules.request import MOUNT_OPTIONS, _iter_later_features
+from deployments.placement.bids.rules.request import MOUNT_OPTIONS, _iter_features
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
 from dmsweb.client.files.compose import translate_compose_files
@@ -44,7 +43,7 @@ def mounted(done: Translation, name: str) -> dict[str, str]:
 
 def needs_new_site(ensemble: Ensemble | None) -> bool:
     assert ensemble
-    return MOUNT_OPTIONS in _iter_later_features(ensemble.nodes["node1"], ensemble.allocations.values())
+    return MOUNT_OPTIONS in _iter_features(ensemble.nodes["node1"], ensemble.allocations.values())
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -109,15 +108,12 @@ def test_reader_on_another_machine_gets_a_copy_and_a_warning(tmp_path: Path) -> 
         ([{"source": "data", "target": "/a", "volume": {"subpath": "./x/"}}], True),
     ],
 )
-def test_newer_release_is_required_only_for_mounts_that_older_sites_mishandle(
+def test_only_special_mounts_need_the_feature_mount_options(
     tmp_path: Path, service: Any, needed: bool
 ) -> None:
     (tmp_path / "there").mkdir()
     ensemble = translated(tmp_path, web=service).ensemble
     assert needs_new_site(ensemble) == needed
-    assert ensemble and not any(
-        one.stands_for for one in downgrade_for_release(ensemble, "0.2.0").allocations["web"].volumes
-    )
 
 
 @pytest.mark.parametrize(

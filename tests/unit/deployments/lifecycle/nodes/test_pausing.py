@@ -14,15 +14,13 @@ from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.lifecycle.version.pending_work import iter_unplaced_allocations
 from deployments.operations.move.services import move_deployment
 from deployments.remote.services.part_requests import find_due_part_message
-from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.machine.services.drain import clear_node_draining, mark_node_draining
-from node.models import Onboarding, Peer, Reservation
+from node.models import Onboarding, Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories, fake_provider
 from tests.support.deployments.predicted_facts import check_predicted_facts
-from tests.support.deployments.remote_pair import release
 from tests.support.deployments.updates import (
     change_ensemble,
     make_service,
@@ -31,7 +29,7 @@ from tests.support.deployments.updates import (
 )
 from tests.support.deployments.workspaces import deploy, make_workspace
 
-__all__ = ["check_predicted_facts", "release"]
+__all__ = ["check_predicted_facts"]
 pytestmark = pytest.mark.slow
 with_provider = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
@@ -162,7 +160,6 @@ def test_stopping_paused_work_ends_its_wait_for_the_machine(node, paused, whole)
 
 @with_provider
 def test_job_evicted_by_a_provider_resumes_on_that_provider(here, there):
-    Peer.objects.update(version=SLEEP_SINCE)
     deployment = fake_provider.start_remote_deployment(
         here, there, allocations=make_service_ensemble(one=make_workspace())["allocations"]
     )

@@ -25,7 +25,7 @@ from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node, Notice
 from tests.support.deployments import factories, fake_provider, notice_causes, updates
-from tests.support.deployments.fake_provider import CHANGING, FakeProvider
+from tests.support.deployments.fake_provider import FakeProvider
 from tests.support.deployments.notice_causes import (
     ALWAYS,
     WHOLE_NODE,
@@ -338,7 +338,6 @@ def reported(there: FakeProvider, row: Deployment, **facts: Any) -> None:
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-@pytest.mark.parametrize("release", [CHANGING])
 class TestOnAnotherSite:
     def test_remote_failure_notice_omits_text_from_the_provider(
         self, here: LocalSite, there: FakeProvider

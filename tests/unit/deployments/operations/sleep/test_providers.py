@@ -11,21 +11,19 @@ from deployments.engine.advance import deployment_advance
 from deployments.operations.cleanup import removal
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.remote.services.parts import list_due_parts
-from deployments.rules.sleep import SLEEP_SINCE
 from deployments.services.sleep import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.models import Peer
 from tests.support.deployments.fake_provider import step_parts
-from tests.support.deployments.remote_pair import pair, release
+from tests.support.deployments.remote_pair import pair
 from tests.support.deployments.warnings import decline_command
 
-__all__ = ["pair", "release"]
+__all__ = ["pair"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def put_to_sleep(pair, there):
-    Peer.objects.update(version=SLEEP_SINCE)
     with transaction.atomic():
         request_deployment_stop(pair, StopRequested("alice"))
         mark_asleep(pair, timezone.now())
@@ -61,7 +59,6 @@ def test_giving_up_a_provider_warns_about_work_sleeping_there(pair, there):
 
 
 def test_provider_keeps_a_job_outside_its_hours(pair, there):
-    Peer.objects.update(version=SLEEP_SINCE)
     with transaction.atomic():
         request_deployment_stop(pair, StopRequested("alice"))
         set_off_hours(pair, timezone.now())

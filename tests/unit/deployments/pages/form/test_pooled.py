@@ -16,15 +16,10 @@ from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
 from dmsweb.accounts.services import create_user
 from node.models import Peer
-from tests.support.deployments.fake_provider import CHANGING, FakeProvider
+from tests.support.deployments.fake_provider import FakeProvider
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
 
 
 @pytest.fixture

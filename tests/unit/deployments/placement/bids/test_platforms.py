@@ -117,7 +117,7 @@ def test_vm_can_require_uefi(there: bool) -> None:
     execution = {"type": "vm", "image": "/a/disk", "uefi": True}
     ensemble = factories.make_ensemble({"a": factories.make_allocation(executor="vm", execution=execution)})
     asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
-    assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
+    assert "uefi" in asked.nodes[0].features
     (reasons,) = offers(node, asked, None, owner=factories.make_owner()).values()
     assert ["apt install ovmf" in reason["hint"] for reason in reasons] == ([] if there else [True])
 

@@ -218,16 +218,11 @@ def test_job_without_a_person_key_lends_to_any_job_of_its_site(node: Node) -> No
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
-def test_predecessors_are_sent_only_to_sites_that_run_them_and_support_the_field(
-    here: LocalSite, there: FakeProvider
-) -> None:
+def test_predecessors_are_sent_only_to_sites_that_run_them(here: LocalSite, there: FakeProvider) -> None:
     old = fake_provider.start_remote_deployment(here, there)
     new = fake_provider.submit_deployment(here)
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk, NEW])
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
-    peer.version = "0.3.0"
     told = {"Predecessors": [old.pk], "Person": derive_person_key(here.root.did, peer.did)}
     assert rounds.build_site_bid_request(request, peer) == request.request | told
     assert not told.keys() & request.request.keys()  # which is what gossip publishes
-    peer.version = "0.2.0"
-    assert rounds.build_site_bid_request(request, peer) == request.request

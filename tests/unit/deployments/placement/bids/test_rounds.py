@@ -27,8 +27,6 @@ from tests.support.deployments import factories
 from tests.support.deployments.bidding import make_two_site_ensemble, offer_own_capacity
 from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_provider import (
-    CHANGING,
-    WHOLE,
     FakeProvider,
     again,
     collect_bids,
@@ -117,7 +115,6 @@ def test_round_of_a_cancelled_deployment_asks_no_site(here: LocalSite, there: Fa
     assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
 
 
-@pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_deployment_that_lost_a_race_for_capacity_asks_that_site_again_later(
     here: LocalSite, there: FakeProvider
 ) -> None:
@@ -171,7 +168,6 @@ def test_slow_bidder_does_not_shorten_the_time_for_link_measurements(
     assert (link["error"], link["rtt_ms"] is None) == ("", False)
 
 
-@pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_link_to_a_running_remote_node_is_measured_for_a_locally_pinned_node(
     here: LocalSite, there: FakeProvider
 ) -> None:

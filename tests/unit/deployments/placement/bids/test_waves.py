@@ -181,7 +181,6 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
     network = Network(request_row, monkeypatch)
     peers = [site() for _ in range(NUMBERS.bid_unicast_max + 6)]
     lender, successor = peers[0], request_row.deployment
-    lender.version = "0.3.0"
     for peer in peers[: NUMBERS.bids_wanted]:
         bid(request_row, peer)
     old = factories.submit_ensemble(

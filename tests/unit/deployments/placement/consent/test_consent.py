@@ -23,7 +23,6 @@ from node.actors.invocation import invoke
 from node.models import Peer
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
-    CHANGING,
     FakeProvider,
     again,
     collect_bids,
@@ -35,11 +34,6 @@ from tests.support.node.messaging import LocalSite
 from workers.remote.bids import request_bids_from_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
-
-
-@pytest.fixture
-def release() -> str:
-    return CHANGING
 
 
 @pytest.fixture(autouse=True)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -12,9 +10,8 @@ from django.utils import timezone
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from capabilities.models import Anchor, AuditEntry, Identity
+from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import CONTEXT
 from capabilities.services import ensure_user_identity
 from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
@@ -26,13 +23,11 @@ from deployments.rules import states
 from deployments.rules.reasons import ReasonLine
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
-from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
+from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
-from node.peers.services.peers import upsert_peer
 from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 from tests.support.examples import count_examples
-from tests.support.node.fake_site import FakeSite
 from tests.support.reports import report_prepared
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -281,30 +276,6 @@ def test_exceeded_quota_fails_the_plan_before_any_bid(node, alice) -> None:
     set_quota(alice, {"cpu_centicores": 10})
     (only,) = ask(node, alice, factories.make_ensemble({"web": sized(1)}))["actions"]
     assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)
-
-
-@pytest.mark.parametrize(("release", "stop_first"), [("0.2.0", True), ("0.3.0", False)])
-def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
-    node, alice, release, stop_first
-) -> None:
-    tree = factories.make_ensemble({"web": sized(1)})
-    run_to_rest(factories.submit_ensemble(node, alice, tree))
-    other = FakeSite()
-    peer = upsert_peer(other.record(), Peer.Via.JOINED)
-    Peer.objects.update(version=release)
-    token = other.token(node.identity.did, "/dms/deployment")
-    Anchor.objects.create(
-        context=CONTEXT,
-        kind=Anchor.Kind.PROVIDE,
-        key=token.key,
-        token=token.document(),
-        expires_at=timezone.now() + timedelta(hours=1),
-    )
-    trial = plan_placement(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
-    elsewhere = replace(trial, providers={"here": Node(site=peer.did, name="there")})
-    reasons = {one.action: one.reason for one in preview_launch(elsewhere, timezone.now())}
-    assert list(reasons)[2:5] == ["prepare", "stop the former version", "switch over to"]
-    assert ("stop-first" in reasons["stop the former version"]) == stop_first
 
 
 def test_plan_of_a_running_deployment_shows_its_next_step_and_waits(node, alice) -> None:

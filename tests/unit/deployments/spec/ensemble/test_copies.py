@@ -13,7 +13,6 @@ from deployments.rules.versions import build_desired_allocations
 from deployments.spec.ensemble import Ensemble, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import EdgeSpec
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.ensemble.replica_expansion import (
     adopt_running_names,
     group_by_service,
@@ -77,7 +76,6 @@ def test_replicas_share_the_public_port_of_their_balancer() -> None:
 def test_without_a_balancer_only_the_first_replica_has_the_fixed_port() -> None:
     first = [("web-1", 20001), ("web-2", 0)]
     assert ports(read(shop(2, public=20001, web={"type": "task"}))) == first
-    assert ports(downgrade_for_release(read(shop(2, public=20001)), "0.2.0")) == first
 
 
 def test_service_with_zero_replicas_is_removed_entirely() -> None:

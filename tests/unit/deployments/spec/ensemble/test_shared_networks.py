@@ -31,7 +31,7 @@ def test_allocation_starts_after_its_network_owner_and_restarts_with_it() -> Non
             "vpn",
             "fetch",
         )
-    assert CONTAINER_OPTIONS in RequestedEnsemble.from_ensemble(ensemble).later_features
+    assert CONTAINER_OPTIONS in RequestedEnsemble.from_ensemble(ensemble).nodes[0].features
 
 
 @pytest.mark.parametrize(

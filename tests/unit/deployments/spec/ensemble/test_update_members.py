@@ -10,7 +10,6 @@ from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_docume
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.fields.updates import RollbackSpec
 from deployments.spec.ensemble.model import UpdateSpec
-from deployments.spec.ensemble.parts import downgrade_for_release
 from deployments.spec.translate import translate_compose
 from tests.support.deployments import factories
 
@@ -45,11 +44,6 @@ def test_update_and_rollback_settings_survive_serialization() -> None:
     web = ensemble.allocations["web"]
     assert (web.update, web.rollback, web.service) == (READ, RollbackSpec(failure_action="pause"), "shop")
     assert parse_ensemble_document(serialize_ensemble(ensemble)).ensemble == ensemble
-
-
-def test_earlier_release_gets_no_update_or_rollback_settings() -> None:
-    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").require_ensemble()
-    assert downgrade_for_release(ensemble, "0.2.0") == parsed().require_ensemble()
 
 
 @pytest.mark.parametrize(

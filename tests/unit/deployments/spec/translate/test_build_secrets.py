@@ -46,7 +46,7 @@ def test_the_node_gets_each_secret_by_its_id() -> None:
     # A site of an earlier release would build without them.
     assert (
         done.ensemble is not None
-        and "build_secrets" in RequestedEnsemble.from_ensemble(done.ensemble).later_features
+        and "build_secrets" in RequestedEnsemble.from_ensemble(done.ensemble).nodes[0].features
     )
 
 

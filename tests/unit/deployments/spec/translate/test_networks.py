@@ -16,7 +16,7 @@ from deployments.lifecycle.allocation.rules.names import (
     compute_name_layout,
 )
 from deployments.operations.run.rules import OneOffCommand, build_one_off_ensemble
-from deployments.placement.bids.rules.request import LATER_FEATURES, _iter_later_features
+from deployments.placement.bids.rules.request import FEATURES, _iter_features
 from deployments.rules.ports import PortBinding
 from deployments.rules.versions import build_desired_allocations
 from deployments.spec.ensemble import parse_ensemble
@@ -197,8 +197,8 @@ def test_fixed_address_forces_stop_first_stays_with_the_service_and_needs_a_newe
         "db-run"
     ]
     assert task.workload.document()[IN_NETWORKS] == [{"name": "fixed", "subnet": "172.28.0.0/24"}]
-    assert IN_NETWORKS in _iter_later_features(ensemble.nodes["node1"], [spec])
-    assert LATER_FEATURES[IN_NETWORKS] == "0.3.0"
+    assert IN_NETWORKS in _iter_features(ensemble.nodes["node1"], [spec])
+    assert IN_NETWORKS in FEATURES
 
 
 def test_only_the_balancer_in_a_non_internal_network_publishes_ports():

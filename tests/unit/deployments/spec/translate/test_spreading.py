@@ -111,8 +111,10 @@ def test_a_provider_gets_a_valid_part_and_earlier_releases_decline() -> None:
         serialize_ensemble(extract_ensemble_part(made, ["node1"]))
     ).require_ensemble()
     assert part.allocations["web"].depends_on == ()
-    assert all(PRIVATE_NETWORK in node.later_features for node in RequestedEnsemble.from_ensemble(made).nodes)
-    assert PRIVATE_NETWORK not in RequestedEnsemble.from_ensemble(ensemble(text % "user: app")).later_features
+    assert all(PRIVATE_NETWORK in node.features for node in RequestedEnsemble.from_ensemble(made).nodes)
+    assert (
+        PRIVATE_NETWORK not in RequestedEnsemble.from_ensemble(ensemble(text % "user: app")).nodes[0].features
+    )
 
 
 @pytest.mark.parametrize("seed", range(20))

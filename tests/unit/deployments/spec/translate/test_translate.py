@@ -450,7 +450,7 @@ def test_mounted_files_and_folders_become_uploaded_bundles() -> None:
     # A site of an earlier release would run it without its files.
     assert (
         done.ensemble is not None
-        and "bundles" in RequestedEnsemble.from_ensemble(done.ensemble).later_features
+        and "bundles" in RequestedEnsemble.from_ensemble(done.ensemble).nodes[0].features
     )
 
 
@@ -478,7 +478,7 @@ services:
     # A site of an earlier release would look for the image.
     assert done.ensemble is not None
     requested = RequestedEnsemble.from_ensemble(done.ensemble)
-    assert {"builds", "bundles"} <= requested.later_features
+    assert {"builds", "bundles"} <= requested.nodes[0].features
     assert ("host_namespaces", "allocations.web.execution.params.build.network") in requested.nodes[
         0
     ].allowances

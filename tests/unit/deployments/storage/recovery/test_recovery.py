@@ -610,7 +610,6 @@ def test_restoring_service_neither_asks_other_sites_nor_accepts_their_bids(
 
 
 @ACROSS
-@pytest.mark.parametrize("release", [fake_provider.CHANGING])
 def test_service_with_volumes_on_a_lost_site_waits_and_says_why(here: LocalSite, there: FakeProvider) -> None:
     there.states = {"db": "running"}
     row = fake_provider.start_remote_deployment(here, there, **database("data", word="redeploy"))

@@ -49,7 +49,7 @@ def test_ensemble_references_secrets_and_values_are_filled_in_only_at_start() ->
     found = parse_ensemble(text).require_ensemble()
     workload = found.allocations["one"].workload
     assert list_workload_secrets(workload) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
-    assert RequestedEnsemble.from_ensemble(found).later_features >= {"secrets"}
+    assert RequestedEnsemble.from_ensemble(found).nodes[0].features >= {"secrets"}
     # The stored document, and the one that travels, mean the same.
     assert parse_ensemble_document(serialize_ensemble(found)).require_ensemble() == found
     values = {"PASSWORD": b"$${s3}${secret:A}", "lab/vision/KEY": b"\x00\xff", "REGISTRY": b"r"}
