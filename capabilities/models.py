@@ -6,6 +6,7 @@ from django.conf import settings
 from django.db import models
 from django.utils import timezone
 
+from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.audit.recorder import Recorded
 from capabilities.choice_field import OpenChoiceField
 from capabilities.people.models import (
@@ -94,13 +95,15 @@ class Anchor(Recorded):
     """A trust anchor of a capability context: a root DID, a require, provide or revoke token, or a blocked DID."""
 
     class Kind(models.TextChoices):
-        """The list that the entry belongs to. `ended` removes all of a DID's rights on this site."""
+        """The list that the entry belongs to. The last three concern other sites, and hold no token."""
 
         ROOT = "root"
         REQUIRE = "require"
         PROVIDE = "provide"
         REVOKE = "revoke"
         ENDED = "ended"
+        REMOVED = "removed"
+        ADMITTED = "admitted"
 
     # Rows from a bulk_create that ignores conflicts have no primary key yet.
     recorded_key = "key"
@@ -115,11 +118,24 @@ class Anchor(Recorded):
         choices=Kind.choices,
         help_text=(
             "root: a fully trusted DID. require: a token whose subject is trusted. provide: a token that is "
-            "shown to others. revoke: a revocation. ended: a DID that has lost all rights here."
+            "shown to others. revoke: a revocation. ended: a DID that has lost all rights here. removed: a former "
+            "member of a shared pool. admitted: a site that may use the agreement of another."
         ),
     )
     key = models.CharField(
-        max_length=255, help_text="The DID of a root or ended anchor; for a token, ISSUER#SUBJECT#NONCE."
+        max_length=255,
+        help_text="The DID that the anchor names; for a token, ISSUER#SUBJECT#NONCE; for admitted, GUEST#PARTNER.",
+    )
+    scope = models.CharField(
+        max_length=4,
+        blank=True,
+        default="",
+        db_default="",
+        choices=[(AnchorScope.PAIR.value, "two sites"), (AnchorScope.POOL.value, "shared pool")],
+        help_text=(
+            "The sites that a require or provide anchor concerns: the two of an agreement, or the members of a shared "
+            "pool. Empty for an anchor that reaches every delegate of the token's subject."
+        ),
     )
     token = models.JSONField(
         null=True, blank=True, help_text="The signed UCAN token. Empty for an anchor that only names a DID."
@@ -162,6 +178,7 @@ class Anchor(Recorded):
             # Every decision asks whether anchors were added or deleted (`capabilities.selectors.STAMP`).
             models.Index(fields=["created_at"], name="anchor_newest"),
             models.Index(fields=["brought_by"], condition=~models.Q(brought_by=""), name="anchor_brought"),
+            models.Index(fields=["scope"], name="anchor_scope"),
         ]
 
     def __str__(self) -> str:

@@ -10,6 +10,7 @@ from django.db import connection
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
+from capabilities.anchor.rules.agreements import Agreements, AnchorScope
 from capabilities.anchor.rules.anchors import Anchors
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Anchor, AuditEntry, Identity, Token
@@ -28,6 +29,7 @@ STAMP = (
     "(SELECT MAX(created_at) FROM capabilities_anchor)"
 )
 PARSED_TOKENS_MAX = 4096
+SITE_KINDS = (Anchor.Kind.ENDED, Anchor.Kind.REMOVED, Anchor.Kind.ADMITTED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +133,7 @@ def parse_anchor_rows(rows: QuerySet[Anchor]) -> Anchors:
     lists: dict[str, list[tokens.Token]] = {Anchor.Kind.REQUIRE: [], Anchor.Kind.PROVIDE: []}
     roots: set[str] = set()
     revoked: dict[str, str | tokens.Token] = {}
-    rows = rows.exclude(kind=Anchor.Kind.ENDED)
+    rows = rows.exclude(kind__in=SITE_KINDS)
     for kind, key, document in rows.order_by("pk").values_list("kind", "key", "token"):
         if kind == Anchor.Kind.ROOT:
             roots.add(key)
@@ -146,9 +148,16 @@ def parse_anchor_rows(rows: QuerySet[Anchor]) -> Anchors:
 def _load_site_context(did: str) -> CapabilityContext:
     rows = Anchor.objects.filter(context=CONTEXT)
     # For revocations, the keys are enough; reading the tokens would take much longer.
-    keys: dict[str, set[str]] = {Anchor.Kind.REVOKE: set(), Anchor.Kind.ENDED: set()}
+    keys: dict[str, set[str]] = {kind: set() for kind in (Anchor.Kind.REVOKE, *SITE_KINDS)}
     for kind, key in rows.filter(kind__in=list(keys)).values_list("kind", "key"):
         keys[kind].add(key)
     revoked, ended = keys[Anchor.Kind.REVOKE], frozenset(keys[Anchor.Kind.ENDED])
     held = parse_anchor_rows(rows.exclude(kind=Anchor.Kind.REVOKE)).without_revoked(revoked)
-    return CapabilityContext(did, held.roots, held.require, held.provide, revoked, ended=ended)
+    agreements = Agreements(
+        scopes={key: AnchorScope(scope) for key, scope in rows.exclude(scope="").values_list("key", "scope")},
+        admitted=frozenset(key.partition("#")[::2] for key in keys[Anchor.Kind.ADMITTED]),
+        removed=frozenset(keys[Anchor.Kind.REMOVED]),
+    )
+    return CapabilityContext(
+        did, held.roots, held.require, held.provide, revoked, ended=ended, agreements=agreements
+    )

@@ -41,6 +41,7 @@ from node.models import (
     Outgoing,
     Peer,
     PeerEvent,
+    PoolMember,
     Reservation,
     SeenNonce,
     ShownToken,
@@ -391,6 +392,14 @@ class PeerEventAdmin(ReadOnlyAdmin):
 
     list_display = ["at", "peer", "kind", "rtt_ms", "text"]
     list_filter = ["kind"]
+    list_select_related = ["peer"]
+
+
+@admin.register(PoolMember)
+class PoolMemberAdmin(ReadOnlyAdmin):
+    """The other members of this site's shared pools."""
+
+    list_display = ["peer", "pool", "expires_at"]
     list_select_related = ["peer"]
 
 

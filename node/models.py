@@ -29,6 +29,7 @@ from node.peers.models import NetworkHost as NetworkHost
 from node.peers.models import Outgoing as Outgoing
 from node.peers.models import Peer as Peer
 from node.peers.models import PeerEvent as PeerEvent
+from node.peers.models import PoolMember as PoolMember
 from node.peers.models import ShownToken as ShownToken
 from node.periodic.models import PeriodicTask as PeriodicTask
 from node.site.models import SiteSettings as SiteSettings

@@ -128,6 +128,12 @@ RULES: list[RetentionRule] = [
         most=NUMBERS.peer_events_max,
     ),
     MaxAgeRule(
+        model="node.PoolMember",
+        why="deleted when the site leaves the pool, or after its membership has expired",
+        moment="expires_at",
+        kept_s=NUMBERS.expired_kept_s,
+    ),
+    MaxAgeRule(
         model="node.ShownToken",
         why=f"{NUMBERS.shown_tokens_max} at most for each sender; deleted after the token has expired",
         moment="expires_at",

@@ -24,6 +24,7 @@ from django.db import transaction
 
 from capabilities import selectors
 from capabilities.anchor.cleanup import prune_anchors
+from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.anchor.rules.anchors import Anchors, parse_context
 from capabilities.anchor.rules.context import KNOWN_CHAINS, CapabilityContext
 from capabilities.config.numbers import NUMBERS
@@ -187,6 +188,7 @@ def add_anchors(
     provide: Iterable[Token] = (),
     revoke: Iterable[Token] = (),
     by: Identity | None = None,
+    scope: AnchorScope = AnchorScope.ANY,
 ) -> Anchors:
     """Add all the anchors to a context or none, and return its anchors. Raises TokenError at the first invalid one.
 
@@ -209,7 +211,7 @@ def add_anchors(
         updated = current.with_added(
             roots, require, provide, revoke, time.time_ns(), KNOWN_CHAINS, site_revocations
         )
-        _save_anchors(name, current, updated, by)
+        _save_anchors(name, current, updated, by, scope)
     return updated
 
 
@@ -303,7 +305,13 @@ def _load_site_revocations() -> dict[str, str | Token]:
     return {key: key for key in rows.values_list("key", flat=True)}
 
 
-def _save_anchors(name: str, current: Anchors, updated: Anchors, by: Identity | None = None) -> int:
+def _save_anchors(
+    name: str,
+    current: Anchors,
+    updated: Anchors,
+    by: Identity | None = None,
+    scope: AnchorScope = AnchorScope.ANY,
+) -> int:
     """Replace the anchors `current` in the database by `updated`; return the number of deleted rows."""
     before, after = _index_anchors(current), _index_anchors(updated)
     deleted_count = 0
@@ -316,7 +324,7 @@ def _save_anchors(name: str, current: Anchors, updated: Anchors, by: Identity | 
         )
     Anchor.objects.bulk_create(
         [
-            _build_anchor_row(name, kind, key, after[kind, key], by)
+            _build_anchor_row(name, kind, key, after[kind, key], by, scope)
             for kind, key in after
             if (kind, key) not in before
         ],
@@ -338,11 +346,14 @@ def _index_anchors(anchors: Anchors) -> dict[tuple[str, str], Token | None]:
     return tokens_by_key
 
 
-def _build_anchor_row(name: str, kind: str, key: str, token: Token | None, by: Identity | None) -> Anchor:
+def _build_anchor_row(
+    name: str, kind: str, key: str, token: Token | None, by: Identity | None, scope: AnchorScope
+) -> Anchor:
     return Anchor(
         context=name,
         kind=kind,
         key=key,
+        scope=scope,
         token=token.document() if token else None,
         given_by=by if kind == Kind.REQUIRE else None,
         expires_at=ns_to_datetime(min(link.expires_ns for link in token.iter_chain())) if token else None,

@@ -127,6 +127,15 @@ class Numbers(BidNumbers):
     invitation_lifetime_s: float = 7 * 86_400.0
     membership_lifetime_s: float = 365 * 86_400.0
 
+    # The exchange of the sites' records, and shared pools.
+    gossip_round_s: float = 10.0
+    gossip_timeout_s: float = 5.0
+    gossip_partners: int = 3  # in each round
+    gossip_records_max: int = 32  # in one response, which must fit into `peer_answer_max_bytes`
+    site_record_max_length: int = 16_384
+    site_record_renewal_s: float = 300.0  # an unchanged record is signed again after so long
+    pool_members_max: int = 1_000
+
     # The iroh endpoint, which connects sites behind home routers.
     iroh_port: int = 9765  # UDP; if it is taken and not set explicitly, the endpoint takes any free port
     iroh_start_s: float = 15.0  # an invitation waits so long for the endpoint

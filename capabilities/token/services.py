@@ -12,6 +12,7 @@ from django.utils import timezone
 
 from capabilities import services
 from capabilities.anchor.contexts import add_anchors, load_context, require_unattended_signer
+from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import Signer
 from capabilities.models import Anchor, Identity, Token
@@ -19,6 +20,7 @@ from capabilities.people.models import RoleHolding
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_identity
+from capabilities.token.rules.chains import is_root_issuer
 from capabilities.token.rules.tokens import Token as SignedToken
 from capabilities.token.rules.tokens import allows_delegation
 
@@ -50,10 +52,11 @@ def reissue_token(row: Token, key: Signer) -> SignedToken:
     }
     if old.chain is None:
         return context.grant(key, expires_ns=expires_ns, **claims)
-    expiry_by_key = {
-        parent.key: min(link.expires_ns for link in parent.iter_chain()) for parent in context.anchors.provide
-    }
-    for parent in sorted(context.anchors.provide, key=lambda parent: -expiry_by_key[parent.key]):
+    # A parent with another origin would let the holder into other sites than before.
+    *_, origin = old.iter_chain()
+    parents = [parent for parent in context.anchors.provide if is_root_issuer(parent, origin.issuer)]
+    expiry_by_key = {parent.key: min(link.expires_ns for link in parent.iter_chain()) for parent in parents}
+    for parent in sorted(parents, key=lambda parent: -expiry_by_key[parent.key]):
         until_ns = min(expires_ns, expiry_by_key[parent.key])
         if until_ns > old.expires_ns and allows_delegation(
             parent,
@@ -160,7 +163,9 @@ def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = Non
         anchored = Anchor.objects.filter(kind__in=(Anchor.Kind.REQUIRE, Anchor.Kind.PROVIDE), key=signed.key)
         for anchor in list(anchored.select_related("given_by")):
             if anchor.kind == Anchor.Kind.REQUIRE:
-                add_anchors(anchor.context, require=(renewed,), by=anchor.given_by)
+                add_anchors(
+                    anchor.context, require=(renewed,), by=anchor.given_by, scope=AnchorScope(anchor.scope)
+                )
             else:
                 add_anchors(anchor.context, provide=(renewed,))
     return renewed

@@ -345,7 +345,7 @@ def _find_abandonment_reason(
 ) -> Statement | None:
     if part.problem.get("parted"):
         return PlainText(str(part.problem["parted"]))
-    if part.site in get_site_context().ended:
+    if part.site in get_site_context().parted:
         return SiteAgreementEnded(name)
     restarts = list_worker_restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now)
     if restarts.exists():
@@ -355,7 +355,7 @@ def _find_abandonment_reason(
 
 def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
     row = models.Job.objects.get(pk=deployment.pk)
-    parted = row.site in get_site_context().ended
+    parted = row.site in get_site_context().parted
     overdue = find_pause_reason((now - row.confirmed_at).total_seconds(), row.offline_limit_s, row.budget_s)
     return JobFacts(
         confirmed_at=row.confirmed_at,

@@ -67,7 +67,7 @@ def list_expired_jobs(now: datetime) -> list[str]:
     rows = Job.objects.filter(deployment__status__in=states.UNFINISHED, deployment__desired=Desired.RUN)
     annotated = rows.annotate(leased=Exists(list_leased_instances(OuterRef("pk"))), commit_over=expired)
     jobs = list(annotated.only("site", "confirmed_at", "lease_s", "offline_limit_s", "budget_s"))
-    ended = get_site_context().ended if jobs else ()
+    ended = get_site_context().parted if jobs else ()
     due = []
     for job in jobs:
         silent_s = (now - job.confirmed_at).total_seconds()

@@ -16,6 +16,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import QuerySet
 
 from capabilities.people.models import RoleHolding
+from capabilities.selectors import get_site_context
 from deployments.models import Deployment, Job, Sharing, Transfer, WebAddress
 from deployments.rules.states import UNFINISHED
 from dmsweb.accounts.models import ApiToken, User
@@ -80,6 +81,9 @@ SIGNS: Final[Mapping[str, Sign]] = {
     ).values_list("name", flat=True),
     "shared_service": lambda _: settings.DMS_HOME.is_service_home and connection.vendor == "postgresql",
     "mail": lambda _: "DMS_EMAIL_HOST" in os.environ or SiteSettings.objects.exclude(mail_host="").exists(),
+    "admitted_sites": lambda _: Peer.objects.filter(
+        did__in=[guest_did for guest_did, _ in get_site_context().agreements.admitted]
+    ).values_list("name", flat=True),
     "other_sites": lambda _: Peer.objects.exists(),
     "libp2p_only_sites": lambda _: has_libp2p_only_peer(),
     "contracts": partial(_list_matching_deployments, r'"contracts": \{"'),

@@ -54,7 +54,7 @@ def create_testbed(
 
     `workers`: the number of worker nodes of the first site; they are onboarded if `offered`.
     `revision`: an earlier release, which the last `older` sites run.
-    `transport`: https, libp2p or both. With libp2p each site joins only the first one, and the network announces them.
+    `transport`: https, libp2p or both. With libp2p each site joins only the first one, and gossip introduces them.
     `nats`, `lans`, `hosts` and `bare`: see `BedLayout`.
     `homes`: the kind of each site's home. These sites do not know each other, and this machine cannot reach them.
     """
@@ -143,8 +143,8 @@ def _start_machines(state: BedState, report: Callable[[str], None], *, offered: 
             future.result()
             report(f"{machine.name} is ready: {machine.url}")
         if state.transport == "libp2p":
-            report(f"joining them to {first.name} only; the network announces them to each other")
-            list(pool.map(lambda machine: peers.join(first, machine), others))
+            report(f"joining them to the shared pool of {first.name}; gossip introduces them to each other")
+            list(pool.map(lambda machine: peers.join(first, machine, is_shared=True), others))
             peers.wait_for_discovery(plan.sites)
         else:
             report("joining them to each other")

@@ -31,9 +31,11 @@ def join_all(sites: tuple[MachineLayout, ...], pool: Executor) -> None:
     list(pool.map(lambda both: join(*both), combinations(sites, 2)))
 
 
-def join(host: MachineLayout, guest: MachineLayout) -> None:
-    """Let `guest` join `host`, with the same rights both ways."""
-    rights = {"Can": list(ALLOWED), "Want": list(ALLOWED), "Note": guest.name}
+def join(host: MachineLayout, guest: MachineLayout, *, is_shared: bool = False) -> None:
+    """Let `guest` join `host` or its shared pool, with the same rights both ways."""
+    rights: dict[str, object] = {"Can": list(ALLOWED), "Want": list(ALLOWED), "Note": guest.name}
+    if is_shared:
+        rights["Shared"] = True
     link = _connect(host).call("/dms/node/peers/invite", rights)["Link"]
     _connect(guest).call("/dms/node/peers/join", {"Link": link})
 

@@ -119,22 +119,31 @@ class Actor:
             reply_to=f"{REPLY_TO}{nonce}" if reply else "",
             topic=topic,
         )
-        context = selectors.get_site_context()
+        draft = replace(draft, traceparent=carried())
         if topic and to == EMPTY:
-            tokens = context.provide_broadcast(
-                self._key, own_id=self.did, topic=topic, expires_ns=draft.expires_ns, capabilities=[behavior]
-            )
-        else:
-            tokens = context.provide(
-                self._key,
-                target_did=to.did,
-                own_id=self.did,
-                target_id=to.id_did,
-                expires_ns=draft.expires_ns,
-                invoke=[behavior],
-                delegate=[draft.reply_to] if reply else [],
-            )
-        return replace(draft, capabilities=tokens, traceparent=carried()).sign(self._key)
+            return self.sign_broadcast(draft)
+        tokens = selectors.get_site_context().provide(
+            self._key,
+            target_did=to.did,
+            own_id=self.did,
+            target_id=to.id_did,
+            expires_ns=draft.expires_ns,
+            invoke=[behavior],
+            delegate=[draft.reply_to] if reply else [],
+        )
+        return replace(draft, capabilities=tokens).sign(self._key)
+
+    def sign_broadcast(self, draft: Envelope, target_did: str = "") -> Envelope:
+        """Return a broadcast of this node's key with the tokens for one site, or for every site without one."""
+        tokens = selectors.get_site_context().provide_broadcast(
+            self._key,
+            own_id=self.did,
+            topic=draft.topic,
+            expires_ns=draft.expires_ns,
+            capabilities=[draft.behavior],
+            target_did=target_did,
+        )
+        return replace(draft, capabilities=tokens).sign(self._key)
 
     def receive(
         self,

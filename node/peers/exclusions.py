@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT, get_site_context
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
+from node.peers.rules.delivery import RefusedThere
 from node.peers.rules.releases import find_release_refusal
 
 
@@ -103,7 +104,17 @@ def find_agreement_end(did: str) -> datetime | None:
 def record_agreement_end(did: str) -> None:
     """Refuse a site from its next message on. Its root anchor is deleted: a new invitation does not restore it."""
     Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ROOT, key=did).delete()
+    Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ADMITTED, key__contains=did).delete()
     Anchor.objects.get_or_create(context=CONTEXT, kind=Anchor.Kind.ENDED, key=did)
+
+
+def is_agreement_end(refusal: Refusal) -> bool:
+    """Say whether another site has refused a message, over its signature, because it has ended the agreement."""
+    return (
+        isinstance(refusal, RefusedThere)
+        and refusal.code == PEER_ENDED_CODE
+        and refusal.members["signed"] is True
+    )
 
 
 def clear_agreement_end(did: str) -> None:

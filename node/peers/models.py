@@ -1,7 +1,8 @@
-"""Rows of peers, their events, outgoing messages, invitations and the libp2p host."""
+"""Rows of peers, their pools and events, outgoing messages, invitations and the libp2p host."""
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import ClassVar
 
 from django.db import models
@@ -10,14 +11,17 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.times import ns_to_datetime
 from capabilities.statement_columns import StatedEvent
+from capabilities.token.rules.tokens import Token
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
+from node.peers.rules.membership import Membership
 from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
 from node.peers.rules.releases import find_release_refusal
 
 
 class Peer(Recorded):
-    """Another site that this site knows: through an invitation in either direction, or an authorized hello message."""
+    """Another site that this site knows: through an invitation, a shared pool, or an authorized hello message."""
 
     not_recorded = (
         "record",
@@ -42,6 +46,7 @@ class Peer(Recorded):
 
         INVITED = "invited"
         JOINED = "joined"
+        POOL = "pool"
         HELLO = "hello"
 
     # From the peer's own signed record.
@@ -88,8 +93,8 @@ class Peer(Recorded):
         max_length=8,
         choices=Via.choices,
         help_text=(
-            "How the sites met: this site invited the other, joined by the other's invitation, or received "
-            "a hello message."
+            "How the sites met: this site invited the other, joined by the other's invitation, learned of it in "
+            "a shared pool, or received a hello message."
         ),
     )
     since = models.DateTimeField(
@@ -213,6 +218,16 @@ class Peer(Recorded):
         return find_release_refusal(str(self), self.version)
 
     @property
+    def record_version(self) -> int:
+        """When the site signed its newest record, in ns since 1970; 0 without one."""
+        return int((self.record or {}).get("issued", 0))
+
+    @property
+    def record_signed_at(self) -> datetime | None:
+        """The site's last sign of life, which gossip also brings from a site that this one cannot reach."""
+        return ns_to_datetime(self.record_version) if self.record_version else None
+
+    @property
     def pin(self) -> str:
         """SHA-256 of the certificate that the site's newest record names; empty when it has a public one."""
         return str((self.record or {}).get("tls", ""))
@@ -230,6 +245,43 @@ class Peer(Recorded):
     def is_offline(self) -> bool:
         """Whether the site is unreachable, and has said that it shuts down."""
         return self.state == "unreachable" and self.left_at is not None
+
+
+class PoolMemberQuerySet(models.QuerySet["PoolMember"]):
+    """Queries for the members of shared pools."""
+
+    def unexpired(self) -> PoolMemberQuerySet:
+        """Return the members whose token has not expired."""
+        return self.filter(expires_at__gt=timezone.now())
+
+
+class PoolMember(models.Model):
+    """Another member of one of this site's shared pools, with the newest record that it has signed for that pool."""
+
+    peer = models.ForeignKey(
+        Peer, on_delete=models.CASCADE, related_name="memberships", help_text="The site that is a member."
+    )
+    pool = models.CharField(max_length=160, help_text="The DID that identifies the shared pool.")
+    token = models.JSONField(help_text="The UCAN token that makes the site a member.")
+    expires_at = models.DateTimeField(help_text="When the membership expires.")
+    record = models.JSONField(
+        help_text="The site's signed record, which gossip passes on to the other members."
+    )
+    version = models.BigIntegerField(help_text="When the site signed the record, in nanoseconds since 1970.")
+
+    objects = PoolMemberQuerySet.as_manager()
+
+    class Meta:
+        verbose_name = "pool member"
+        constraints = [models.UniqueConstraint(fields=["pool", "peer"], name="pool_member_once")]
+
+    def __str__(self) -> str:
+        return f"{self.peer} in the pool {self.pool}"
+
+    @property
+    def membership(self) -> Membership:
+        """The stored token, which was verified when it arrived."""
+        return Membership(Token.parse(self.token))
 
 
 class ShownToken(models.Model):
@@ -387,6 +439,21 @@ class Invitation(Recorded):
         db_default=False,
         editable=False,
         help_text="Whether the invited machine becomes a host of this site, and so gets the site's keys.",
+    )
+    is_shared = models.BooleanField(
+        "shared pool",
+        default=False,
+        db_default=False,
+        editable=False,
+        help_text="Whether the joining site becomes a member of a shared pool.",
+    )
+    pool = models.CharField(
+        max_length=160,
+        blank=True,
+        default="",
+        db_default="",
+        editable=False,
+        help_text="The DID of that shared pool. Empty if the invitation founds a pool, or belongs to none.",
     )
     offers = models.JSONField(
         "rights offered",

@@ -27,7 +27,7 @@ from node.pages.requests import flash_refusals, flash_success, invoke_as_user
 from node.pages.rules.formats import format_count
 from node.peers.rules import consent
 from node.peers.rules.endpoint import ConnectionMode
-from node.peers.rules.invitations import BASE_CAPABILITIES, CAPABILITY_DESCRIPTIONS, POOL
+from node.peers.rules.invitations import BASE_CAPABILITIES, CAPABILITY_DESCRIPTIONS, POOL, SHARED_POOL_TEXT
 from node.peers.selectors import topology
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.messages import ROWS, build_outgoing_listing
@@ -75,6 +75,7 @@ def _render_peer_list(request: HttpRequest, status: int = 200, **more: Any) -> H
         "note": request.GET.get("note", "")[:100],
         "node": get_site_node(),
         "choices": CHOICES,
+        "shared_pool_text": SHARED_POOL_TEXT,
         "guests": compute_default_guest_reach(),
         "sees": invocation.can_invoke(identity, SEES_PEERS),
         "network": peer_listing.seen.network,
@@ -123,7 +124,11 @@ def peer_invite(request: HttpRequest) -> HttpResponse:
     pool = [POOL] if data.get("pool") else []
     payload: dict[str, object] = {"Can": pool + data.getlist("can"), "Want": pool + data.getlist("want")}
     try:
-        payload |= {"Note": data.get("note", ""), "Days": float(data.get("days") or 7)}
+        payload |= {
+            "Note": data.get("note", ""),
+            "Days": float(data.get("days") or 7),
+            "Shared": "shared" in data,
+        }
         _store_posted_consent(request)
         invitation = invoke_as_user(request, INVITE, payload)
         only_here = "" if is_endpoint_enabled() else find_loopback_only_host(list_own_addresses())
@@ -160,8 +165,13 @@ def peer_join(request: HttpRequest) -> HttpResponse:
             return redirect(f"{reverse('nodes')}?ask")
     except Refusal as refusal:
         return _render_peer_list(request, refusal.status, join_refusal=refusal, link=link)
-    context = {"shown": preview, "link": link, "guests": compute_default_guest_reach()}
-    if preview["HasEndpoint"]:
+    context = {
+        "shown": preview,
+        "link": link,
+        "shared_pool_text": SHARED_POOL_TEXT,
+        "guests": compute_default_guest_reach(),
+    }
+    if preview["HasEndpoint"] or preview["Shared"]:
         context |= _build_consent_context(request)
     return render(request, "node/join.html", context)
 

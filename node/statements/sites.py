@@ -56,6 +56,26 @@ class AgreementEnded(Statement):
         return f"ended the agreement with {self.site}"
 
 
+@statement("pool_member_joined")
+class PoolMemberJoined(Statement):
+    """This site has learned of another member of a shared pool."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} is now in a shared pool with this site"
+
+
+@statement("pool_member_left")
+class PoolMemberLeft(Statement):
+    """A site's membership in a shared pool has ended, or that of this site."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} is no longer in a shared pool with this site"
+
+
 @statement("site_blocked")
 class SiteBlocked(Statement):
     """This site refuses the messages of another. The note is the operator's."""

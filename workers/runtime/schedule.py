@@ -26,6 +26,7 @@ class Subject(Enum):
     NEWS = auto()
     NOTICES = auto()
     OUTGOING = auto()
+    SHARED_POOL = auto()
     # These belong to one node. The site has the subjects of all its nodes.
     ALLOCATIONS = auto()
     ROUTERS = auto()
@@ -72,6 +73,7 @@ SITE_SCHEDULE: dict[str, BeatEntry] = {
     "arrays": every("workers.tasks.orchestrate.arrays", NUMBERS.sweep_pending_s, "orchestrator"),
     "hello": every("workers.tasks.peers.greet", NUMBERS.peer_hello_s, "network"),
     "announce": every("workers.tasks.peers.announce", NUMBERS.p2p_gossip_hello_s, "network"),
+    "gossip": every("workers.tasks.peers.gossip", NUMBERS.gossip_round_s, "network"),
     "locate": every("workers.tasks.locating.locate", NUMBERS.location_look_s, "network"),
     "sites": every("workers.tasks.sites.sweep", NUMBERS.sites_sweep_s, "network"),
     "remote-stats": every("workers.tasks.streams.sample", NUMBERS.allocation_sample_s, "network"),
@@ -121,6 +123,7 @@ SUBJECTS: Final[Mapping[str, set[Subject]]] = {
     "transfers": {Subject.TRANSFERS},
     "notices": {Subject.NOTICES},
     "outgoing": {Subject.OUTGOING},
+    "gossip": {Subject.SHARED_POOL},
     "sweep": {
         Subject.ALLOCATIONS,
         Subject.ROUTERS,

@@ -17,7 +17,8 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from capabilities.models import AuditEntry
+from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.models import Anchor, AuditEntry
 from deployments.models import (
     Allocation,
     Array,
@@ -108,6 +109,7 @@ def _build_query() -> QuerySet[Node, dict[str, Any]]:
             | Exists(Delivery.objects.filter(state=Delivery.State.WAITING))
         ),
         Subject.OUTGOING: Exists(Outgoing.objects.filter(state=Outgoing.State.WAITING)),
+        Subject.SHARED_POOL: Exists(Anchor.objects.filter(scope=AnchorScope.POOL)),
         Subject.ALLOCATIONS: Exists(Allocation.objects.filter(node=OuterRef("pk"), status__in=LIVE_STATUSES)),
         Subject.ROUTERS: Exists(Router.objects.filter(node=OuterRef("pk"))),
     }

@@ -1,15 +1,16 @@
-"""Tasks that contact other sites, on the queue `network`: hello, revocations, and waiting messages."""
+"""Tasks that contact other sites, on the queue `network`: hello, gossip, revocations, and waiting messages."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 
 from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from node.gossip.messages import GOSSIP_TASK
+from node.gossip.services.exchange import run_gossip_round
 from node.models import Peer
 from node.peers.services import hello, network, outgoing, revocations
 from node.peers.services.host import is_p2p_host_up
@@ -72,12 +73,11 @@ def greet_back(pk: int) -> None:
         try_with_peer(peer, hello.greet_peer)
 
 
-@shared_task(name=hello.GREET_OTHERS)
-def greet_others(pk: int, since_s: float) -> None:
-    """Say hello to all sites but one, unless they got a hello since then."""
-    since = datetime.fromtimestamp(since_s, UTC)
-    others = Peer.objects.filter(blocked_at=None).exclude(pk=pk).exclude(greeted_at__gt=since)
-    _send_per_peer(others, hello.GREET_BACK)
+@shared_task(name=GOSSIP_TASK)
+@run_exclusively
+def gossip() -> None:
+    """Exchange the records of sites with a few of them."""
+    run_gossip_round()
 
 
 @shared_task(name=outgoing.DELIVER)

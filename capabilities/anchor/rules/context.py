@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from threading import Lock
 from typing import Any
 
+from capabilities.anchor.rules.agreements import NO_AGREEMENTS, Agreements
 from capabilities.anchor.rules.anchors import Anchors
 from capabilities.anchor.rules.issuance import TokenIssuer
 from capabilities.rules.cache import LruCache
@@ -19,8 +20,8 @@ from capabilities.token.rules.chains import (
     ChainCache,
     allows_broadcast,
     allows_invocation,
-    anchor_accepts_token,
     covered,
+    describe_withdrawal,
     has_issuer_in_chain,
     implies,
     verify_token,
@@ -71,10 +72,12 @@ class CapabilityContext(TokenIssuer):
         revoked: Iterable[str | Token] = (),
         *,
         ended: frozenset[str] = frozenset(),
+        agreements: Agreements = NO_AGREEMENTS,
         cache: ChainCache = KNOWN_CHAINS,
     ) -> None:
         self.did = did
         self.ended = ended
+        self.agreements = agreements
         self.cache = cache
         self.anchors = Anchors(
             frozenset(roots),
@@ -89,6 +92,11 @@ class CapabilityContext(TokenIssuer):
     def roots(self) -> frozenset[str]:
         """The DIDs that may do everything."""
         return self.anchors.roots - self.ended if self.ended else self.anchors.roots
+
+    @property
+    def parted(self) -> frozenset[str]:
+        """The DIDs of the sites with which work must end: ended ones, and former members of a shared pool."""
+        return self.ended | self.agreements.removed
 
     def add_roots(
         self,
@@ -126,7 +134,7 @@ class CapabilityContext(TokenIssuer):
         return (
             self.did in issuers
             or not self.roots.isdisjoint(issuers)
-            or any(anchor_accepts_token(anchor, token) for anchor in anchors.require)
+            or any(self.agreements.accepts_token(anchor, token) for anchor in anchors.require)
         )
 
     def consume(self, origin_did: str, blob: bytes, now_ns: int) -> tuple[Token, ...]:
@@ -226,6 +234,9 @@ class CapabilityContext(TokenIssuer):
     def _list_provide_anchors(self) -> tuple[Token, ...]:
         return self.anchors.provide
 
+    def _list_shown_anchors(self, target_did: str, paths: tuple[str, ...]) -> list[Token]:
+        return self.agreements.select_shown_anchors(self.anchors.provide, target_did, paths)
+
     def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
         with self._lock:
             return tuple(self._tokens.get(subject, {}).values())
@@ -255,6 +266,13 @@ class CapabilityContext(TokenIssuer):
         except TokenError as error:
             return error
         return None
+
+    def is_withdrawn(self, token: Token) -> bool:
+        """Return whether a link of `token` is revoked, waived or rests on an ended DID, even after its expiry."""
+        return any(
+            describe_withdrawal(link, self.anchors.revoked) or {link.issuer, link.subject} & self.ended
+            for link in token.iter_chain()
+        )
 
     def _select_accepted_tokens(
         self, origin_did: str, blob: bytes, now_ns: int

@@ -27,6 +27,10 @@ class TokenIssuer:
         """Return the context's provide anchors."""
         raise NotImplementedError
 
+    def _list_shown_anchors(self, target_did: str, paths: tuple[str, ...]) -> list[Token]:
+        """Return the provide anchors that a message for `paths` shows to a site, or to everybody without one."""
+        raise NotImplementedError
+
     def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
         """Return the tokens that came with messages and name `subject`."""
         raise NotImplementedError
@@ -163,7 +167,7 @@ class TokenIssuer:
         ]
         issued = self._issue_message_tokens(
             key,
-            (*target_tokens, *self._list_provide_anchors()),
+            (*target_tokens, *self._list_shown_anchors(target_did, invoke)),
             "invoke",
             own_id,
             target_id,
@@ -185,16 +189,30 @@ class TokenIssuer:
         return _encode_within_size_limit(issued, target_did)
 
     def provide_broadcast(
-        self, key: Signer, *, own_id: str, topic: str, expires_ns: int, capabilities: Iterable[str]
+        self,
+        key: Signer,
+        *,
+        own_id: str,
+        topic: str,
+        expires_ns: int,
+        capabilities: Iterable[str],
+        target_did: str = "",
     ) -> bytes:
-        """Return the encoded tokens for a broadcast on `topic`."""
+        """Return the encoded tokens for a broadcast on `topic`. `target_did`: the only site that gets this copy."""
         capabilities = tuple(capabilities)
         if not capabilities:
             raise TokenError("not_authorized", "no capabilities", check="provide")
         issued = self._issue_message_tokens(
-            key, self._list_provide_anchors(), "broadcast", own_id, "", (topic,), expires_ns, capabilities
+            key,
+            self._list_shown_anchors(target_did, capabilities),
+            "broadcast",
+            own_id,
+            "",
+            (topic,),
+            expires_ns,
+            capabilities,
         )
-        return _encode_within_size_limit(issued)
+        return _encode_within_size_limit(issued, target_did)
 
     def _issue_message_tokens(
         self,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.rules.product import DMS
 from capabilities.token.rules.chains import (
@@ -64,7 +65,9 @@ def check_local_access(
         token, reason = acceptance
         return AccessCheckResult(True, reason, tuple(token.iter_chain()))
     accepted = [
-        token for token in context.anchors.require if _is_valid_anchor_for(context, token, capability, now_ns)
+        token
+        for token in _list_delegating_anchors(context)
+        if _is_valid_anchor_for(context, token, capability, now_ns)
     ]
     grant = f"here: {DMS} people cap grant {option}{subject} {capability}"
     delegators = dict.fromkeys(anchor.subject for anchor in accepted)
@@ -160,7 +163,7 @@ def map_accepted_delegators(
 ) -> dict[str, list[str]]:
     """Map each DID whose delegations this node accepts to the paths under `prefixes` that it may delegate."""
     paths_by_did = {did: list(prefixes) for did in context.roots}
-    for anchor in context.anchors.require:
+    for anchor in _list_delegating_anchors(context):
         paths = [path for path in anchor.capabilities if covered(tuple(prefixes), (path,))]
         paths += [path for path in prefixes if covered(anchor.capabilities, (path,))]
         if paths and context.find_token_error(anchor, now_ns) is None:
@@ -259,11 +262,20 @@ def _build_unsigned_invocation(
 def _exclude_subject_anchors(context: CapabilityContext, subject: str) -> CapabilityContext:
     """Return the context without the anchors that name `subject`, which would make all its tokens look trusted."""
     require = (anchor for anchor in context.anchors.require if anchor.subject != subject)
-    reduced_context = CapabilityContext(context.did, ended=context.ended)
+    reduced_context = CapabilityContext(context.did, ended=context.ended, agreements=context.agreements)
     reduced_context.anchors = replace(
         context.anchors, roots=context.roots - {subject}, require=tuple(require)
     )
     return reduced_context
+
+
+def _list_delegating_anchors(context: CapabilityContext) -> list[Token]:
+    """Return the require anchors whose subject can let anybody in."""
+    return [
+        anchor
+        for anchor in context.anchors.require
+        if context.agreements.get_scope(anchor) is not AnchorScope.PAIR
+    ]
 
 
 def _is_valid_anchor_for(context: CapabilityContext, anchor: Token, capability: str, now_ns: int) -> bool:

@@ -127,5 +127,5 @@ def list_jobs_due_to_report(now: datetime) -> list[str]:
     """Return the jobs whose reports are due."""
     due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
     jobs = due.values_list("pk", "site")[:1000]
-    ended = get_site_context().ended if jobs else ()
+    ended = get_site_context().parted if jobs else ()
     return [pk for pk, site in jobs if site not in ended]

@@ -17,6 +17,7 @@ from dmsweb.cli.node.connection import connect_option, settle_consent
 from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import get_state_label
+from node.peers.rules.invitations import SHARED_POOL_TEXT
 
 peers = create_command_group(
     "peers",
@@ -35,7 +36,7 @@ def listing(peer: answers.PeerEntry) -> Cells:
         "rtt": f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
         "version": peer["version"],
         "did": peer["did"],
-        "": peer["last_error"],
+        "": "; ".join(filter(None, (peer["indirect_access"], peer["last_error"]))),
     }
 
 
@@ -162,11 +163,20 @@ def discard(number: int) -> str:
 def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
     out.log("the site stays out until it is invited again; its work here is stopped")
+    if inviter := answer.get("InvitedBy"):
+        out.log(
+            f"the other members of the shared pool may still accept it; {inviter} has invited it, and can remove it"
+        )
 
 
 @cli_command("invite", help="Create a link with which another site joins this one.")
 @click.option(
     "--pool", is_flag=True, help="Pool the machines: each site can run its deployments on those of the other."
+)
+@click.option(
+    "--shared",
+    is_flag=True,
+    help="Pool the machines of more than two sites: every member can use every other, and invite further ones.",
 )
 @connect_option
 @click.option(
@@ -202,6 +212,7 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
 def invite(
     session: Session,
     pool: bool,
+    shared: bool,
     connect_mode: str | None,
     can: tuple[str, ...],
     want: tuple[str, ...],
@@ -214,9 +225,9 @@ def invite(
 ) -> None:
     """Print the link and the capabilities that it gives; with --worker, the command for the other machine."""
     if worker or host:
-        if connect_mode:
+        if connect_mode or shared:
             raise click.UsageError(
-                "--connect is for other sites; a worker or a host connects to the database"
+                "--connect and --shared are for other sites; a worker or a host connects to the database"
             )
         invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
         if host:
@@ -227,7 +238,7 @@ def invite(
         return
     if node:
         raise click.UsageError("--node needs --worker or --host")
-    settle_consent(session, connect_mode, is_needed=pool)
+    settle_consent(session, connect_mode, is_needed=pool or shared)
     pooled = ["/dms/deployment"] if pool else []
     request = {
         "Can": [*can, *pooled],
@@ -235,6 +246,7 @@ def invite(
         "Days": days,
         "MemberDays": member_days,
         "Note": note,
+        "Shared": shared,
     }
     response = session.call("/dms/node/peers/invite", request)
     session.show(response, lambda out: _print_invitation(out, response))
@@ -262,6 +274,8 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
     )
     out.log(f"  {DMS} machines join LINK")
     _print_mutual_grants(out, "the other site", "this site", response)
+    if response["Members"]:
+        out.log(f"the pool's other members: {', '.join(response['Members'])}")
     for text in response.get("Warnings", ()):
         out.log(f"note: {text}")
 
@@ -272,6 +286,8 @@ def _print_mutual_grants(
     _print_grants(out, f"what {they} may do here:", response["They"])
     _print_grants(out, f"what {we} may do there:", response["We"])
     out.log(f"valid until {response['Until'][:16]}; neither site becomes an administrator of the other")
+    if response["Shared"]:
+        out.log(SHARED_POOL_TEXT)
 
 
 def _print_grants(out: Output, title: str, grants: Iterable[answers.Given]) -> None:
@@ -298,7 +314,7 @@ def join(session: Session, link: str, yes: bool, connect_mode: str | None) -> No
             hint=f"{DMS} machines join LINK --yes agrees",
             **preview,
         )
-    settle_consent(session, connect_mode, is_needed=preview.get("HasEndpoint", False))
+    settle_consent(session, connect_mode, is_needed=preview["HasEndpoint"] or preview["Shared"])
     response = session.call("/dms/node/peers/join", {"Link": link})
     session.show(response, lambda out: _print_join_result(out, response))
     if response.get("NeedsOnboarding"):

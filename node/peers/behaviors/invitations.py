@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, JsonValue
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import not_found
 from capabilities.rules.times import DAY_S
 from capabilities.token.rules.token_format import TokenListDocument
-from capabilities.token.rules.tokens import Token, TokenList
+from capabilities.token.rules.tokens import TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -23,6 +23,7 @@ from node.peers.rules.endpoint import ConnectionMode
 from node.peers.rules.invitation_warnings import list_link_warnings
 from node.peers.rules.invitations import InvitationLink
 from node.peers.selectors.machines import find_site
+from node.peers.selectors.pools import find_foreign_inviter, list_fellow_members
 from node.peers.services import invitations as joining
 from node.peers.services.peers import issue_own_address_record
 from node.peers.services.reachability import check_connections
@@ -32,6 +33,9 @@ from node.site.selectors import load_site_settings
 NEEDS_ONBOARDING = Field(
     False, alias="NeedsOnboarding", description="The other site may run work here, but no machine is offered."
 )
+
+
+IS_SHARED = Field(False, alias="Shared", description="The joining site becomes a member of a shared pool.")
 
 
 class Given(BaseModel):
@@ -70,6 +74,11 @@ class InviteRequest(Message):
         le=3650,
         description="Days for which the agreement lasts.",
     )
+    is_shared: bool = Field(
+        False,
+        alias="Shared",
+        description="Invite the site into this site's shared pool, whose members may all run work at each other.",
+    )
     note: str = Field("", alias="Note", max_length=100, description="The site or person that is invited.")
 
 
@@ -86,6 +95,10 @@ class InviteResponse(Message):
         None, alias="Warnings", description="Reasons that may keep the other site from joining."
     )
     needs_onboarding: bool = NEEDS_ONBOARDING
+    is_shared: bool = IS_SHARED
+    members: list[str] = Field(
+        default_factory=list, alias="Members", description="The names of the other sites in that pool."
+    )
 
 
 class InviteEndRequest(Message):
@@ -120,6 +133,7 @@ class PreviewResponse(Message):
     until: str = Field(alias="Until")
     we: list[Given] = Field(alias="We", description="The rights of this site there.")
     they: list[Given] = Field(alias="They", description="The rights of that site here.")
+    is_shared: bool = IS_SHARED
 
 
 class JoinResponse(PreviewResponse):
@@ -149,6 +163,11 @@ class AcceptResponse(Message):
 
     record: Shaped[RecordDocument] = Field(alias="Record")
     token: Shaped[TokenListDocument] = Field(alias="Token")
+    membership: JsonValue = Field(
+        None,
+        alias="Membership",
+        description="The token that makes the joining site a member of a shared pool.",
+    )
 
 
 class PeerEndRequest(Message):
@@ -162,6 +181,11 @@ class PeerEndResponse(Message):
 
     did: str = Field(alias="DID")
     revoked: int = Field(alias="Revoked")
+    invited_by: str | None = Field(
+        None,
+        alias="InvitedBy",
+        description="The site that has invited it into a shared pool, where the other members still accept it.",
+    )
 
 
 def describe_granted_paths(paths: Iterable[str]) -> list[Given]:
@@ -189,6 +213,7 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
         lifetime=timedelta(days=request.days),
         agreement_lifetime=timedelta(days=request.member_days),
         note=request.note,
+        is_shared=request.is_shared,
     )
     mode = ConnectionMode(load_site_settings().connection_mode)
     return InviteResponse(
@@ -198,6 +223,8 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
         until=row.member_until.isoformat(),
         warnings=list_link_warnings(link, mode, may_consent=call.is_root) or None,
         needs_onboarding=_needs_onboarding(link.offers),
+        is_shared=link.is_shared,
+        members=sorted(str(member.peer) for member in list_fellow_members() if member.pool == row.pool),
         they=describe_granted_paths(link.offers),
         we=describe_granted_paths(link.asks),
     )
@@ -225,6 +252,7 @@ def _build_preview(link: InvitationLink) -> dict[str, Any]:
         "did": link.did,
         "name": link.name,
         "addresses": list(link.addresses),
+        "is_shared": link.is_shared,
         "has_endpoint": link.endpoint is not None,
         "expires_at": invitations.format_ns_as_utc(link.expires_ns),
         "until": invitations.format_ns_as_utc(link.until_ns),
@@ -271,9 +299,13 @@ def _describe_clock(peer: Peer) -> str | None:
 )
 def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
     """Accept the site that uses an invitation of this one; only the key in the link may call this."""
-    token: Token = joining.accept_joining_site(call, request.record, request.token, request.proof)
+    token, membership = joining.accept_joining_site(call, request.record, request.token, request.proof)
     joining.refuse_outdated_joiner(token.subject)
-    return AcceptResponse(record=issue_own_address_record().document(), token=TokenList((token,)).document())
+    return AcceptResponse(
+        record=issue_own_address_record().document(),
+        token=TokenList((token,)).document(),
+        membership=membership.token.document() if membership else None,
+    )
 
 
 @behavior(
@@ -289,4 +321,7 @@ def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
     peer = peers_visible_to(call.invoker).filter(pk=named.pk).first() if named else None
     if peer is None:
         raise not_found("site", request.did)
-    return PeerEndResponse(did=peer.did, revoked=joining.terminate_agreement(call, peer))
+    invited_by = find_foreign_inviter(peer)
+    return PeerEndResponse(
+        did=peer.did, revoked=joining.terminate_agreement(call, peer), invited_by=invited_by
+    )

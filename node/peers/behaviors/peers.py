@@ -24,6 +24,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import ConnectionStatus
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, ScoreRow
 from node.peers.selectors.live_status import find_peer_connection
+from node.peers.selectors.pools import describe_indirect_access
 from node.peers.services import broadcasts, connections, hello, sending
 from node.peers.services import host as network_view
 from node.peers.services.broadcasts import BroadcastReply
@@ -57,6 +58,7 @@ class PeerEntry(TypedDict):
     version: str
     addresses: list[str]
     known_by: str
+    indirect_access: str
     connected: bool
     topics: list[str]
     since: str
@@ -205,6 +207,7 @@ def build_peer_entry(
     peer: Peer,
     live: ConnectedPeer | None = None,
     endpoint_connections: Mapping[str, ConnectionStatus] = MappingProxyType({}),
+    indirect_access: str = "",
 ) -> PeerEntry:
     """Return the entry of a known site in the list. `live`: its connection, as the libp2p host sees it."""
     connection = find_peer_connection(peer, live, endpoint_connections)
@@ -223,6 +226,7 @@ def build_peer_entry(
         "version": peer.version,
         "addresses": peer.addresses,
         "known_by": peer.via,
+        "indirect_access": indirect_access,
         "connected": bool(live),
         "topics": live["topics"] if live else [],
         "since": peer.since.isoformat(),
@@ -243,10 +247,11 @@ def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
     live = network_view.fetch_connected_peers()
     page = Peer.objects.all()[request.offset : request.offset + request.limit]
     ids = {peer: decode_did_key(peer.did).peer_id() for peer in page}
-    endpoint_connections = read_endpoint_status().connections
+    endpoint_connections, indirect_access = read_endpoint_status().connections, describe_indirect_access()
     return PeersListResponse(
         peers=[
-            build_peer_entry(peer, live.get(peer_id), endpoint_connections) for peer, peer_id in ids.items()
+            build_peer_entry(peer, live.get(peer_id), endpoint_connections, indirect_access.get(peer.did, ""))
+            for peer, peer_id in ids.items()
         ],
         total=Peer.objects.count(),
     )

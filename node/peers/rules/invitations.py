@@ -45,6 +45,8 @@ _PROOF = b"dms:join:"
 # Every link's secret part is a JSON object, and this is how `{"` begins in base64.
 _PACKED_START = "ey"
 _FIELDS = frozenset({"v", "did", "name", "at", "key", "exp", "until", "can", "want", "sig", "tls"})
+# A link into a shared pool has its own version, so that no site takes it for an agreement between two.
+_PAIR_VERSION, _SHARED_VERSION = 1, 2
 _LINK_MAX, _PATHS_MAX = 16_384, 32
 HINT = f"copy the whole link; {DMS} machines invite at the other site makes a new one"
 
@@ -57,6 +59,10 @@ WORKER_REDEEM_CAPABILITY = "/dms/node/workers/redeem"
 FORBIDDEN_CAPABILITIES = ("/dms/cap", "/dms/user", "/dms/role")
 # With this capability in both directions, two sites run deployments on each other's machines.
 POOL = "/dms/deployment"
+SHARED_POOL_TEXT = (
+    "This is a shared pool: all its members may run work on each other's machines, "
+    "and each member may invite further ones without asking the others."
+)
 CAPABILITY_DESCRIPTIONS = {
     "/public": "ask for the site's identity and free resources",
     "/broadcast": "send broadcasts",
@@ -119,6 +125,7 @@ class InvitationLink:
     signature: bytes = b""
     tls: str = ""
     endpoint: EndpointAddress | None = None
+    is_shared: bool = False
 
     @property
     def holder(self) -> str:
@@ -127,7 +134,7 @@ class InvitationLink:
 
     def _build_unsigned_document(self) -> dict[str, Any]:
         return {
-            "v": 1,
+            "v": _SHARED_VERSION if self.is_shared else _PAIR_VERSION,
             "did": self.did,
             "name": self.name,
             "at": list(self.addresses),
@@ -159,9 +166,9 @@ class InvitationLink:
             raise _build_link_refusal("this is not an invitation link")
         try:
             get = read_json_fields(loads(_unpack(packed), max_bytes=_LINK_MAX), _FIELDS, "link").get
-            if get("v") != 1:
+            if get("v") not in (_PAIR_VERSION, _SHARED_VERSION):
                 raise _build_link_refusal(
-                    f"its version is {describe_value(get('v'))}, this site reads version 1"
+                    f"its version is {describe_value(get('v'))}, and this site must be upgraded to read it"
                 )
             link = cls(
                 read_json_string(get("did"), "did"),
@@ -175,6 +182,7 @@ class InvitationLink:
                 read_json_bytes(get("sig"), "sig") or b"",
                 validate_certificate_pin(get("tls")),
                 _parse_endpoint(url),
+                is_shared=get("v") == _SHARED_VERSION,
             )
             signer = decode_did_key(link.did)
         except InvalidJsonError:

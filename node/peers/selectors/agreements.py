@@ -1,4 +1,4 @@
-"""Agreements: what this site and each peer may do at each other, read from the anchors."""
+"""Agreements: what this site and each peer may do at each other, by their own agreement or in a shared pool."""
 
 from __future__ import annotations
 
@@ -6,14 +6,18 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.rules.times import ns_to_datetime
 from capabilities.selectors import get_site_context
 from capabilities.token.rules.access_check import check_local_access
-from capabilities.token.rules.chains import allows_delegation, implies
+from capabilities.token.rules.chains import allows_delegation, covered
 from capabilities.token.rules.tokens import Token
 from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer
 from node.peers.rules.invitations import describe_site_capability
+from node.peers.rules.membership import MEMBER_CAPABILITIES
+from node.peers.selectors.pools import list_fellow_members
 
 
 def load_peer_agreements() -> dict[str, dict[str, Any]]:
@@ -28,12 +32,33 @@ def load_peer_agreements() -> dict[str, dict[str, Any]]:
         entry["until"] = ends if entry["until"] is None else min(entry["until"], ends)
 
     for token in context.anchors.require:
-        if token.issuer == context.did:
+        if token.issuer == context.did and context.agreements.get_scope(token) is not AnchorScope.POOL:
             add(token.subject, "they", token)
-    for token in context.anchors.provide:
-        if token.subject == context.did:
-            add(token.issuer, "we", token)
+    for token in _list_received_grants(context):
+        add(token.issuer, "we", token)
+    for member in list_fellow_members():
+        if member.peer.did not in by_did:
+            add(member.peer.did, "they", member.membership.token)
+            add(member.peer.did, "we", member.membership.token)
     return by_did
+
+
+def _list_received_grants(context: CapabilityContext) -> list[Token]:
+    """Return the tokens that this site holds from others, without its memberships in shared pools."""
+    return [
+        token
+        for token in context.anchors.provide
+        if token.subject == context.did and context.agreements.get_scope(token) is not AnchorScope.POOL
+    ]
+
+
+def find_agreement_expiry_ns(did: str) -> int:
+    """Return when the rights end that this site's agreement gives another site; 0 without an agreement."""
+    context = get_site_context()
+    granted = (
+        token for token in context.anchors.require if (token.issuer, token.subject) == (context.did, did)
+    )
+    return max((token.expires_ns for token in granted), default=0)
 
 
 def list_third_party_access(peers: Iterable[Peer]) -> dict[str, list[tuple[str, str]]]:
@@ -51,9 +76,9 @@ def list_third_party_access(peers: Iterable[Peer]) -> dict[str, list[tuple[str, 
 
 
 def has_portable_delegation(path: str, now_ns: int) -> bool:
-    """Say whether this site has a delegation for `path` that it may also use at sites other than the issuer.
+    """Say whether this site has a delegation for `path` that any site may accept, such as that of an organisation.
 
-    A site that has joined the issuer, too, accepts such a delegation. Nobody else knows which sites have.
+    Only the sites that trust its issuer know that they do.
     """
     context = get_site_context()
     return any(
@@ -67,16 +92,17 @@ def has_portable_delegation(path: str, now_ns: int) -> bool:
             action="invoke",
         )
         for token in context.anchors.provide
+        if context.agreements.get_scope(token) is AnchorScope.ANY
     )
 
 
 def list_sites_allowing(path: str, now_ns: int) -> set[str]:
     """Return the DIDs of the sites that let this one call `path`."""
     context = get_site_context()
-    return {
+    partners = {
         token.issuer
-        for token in context.anchors.provide
-        if token.subject == context.did
-        and token.expires_ns > now_ns
-        and any(implies(capability, path) for capability in token.capabilities)
+        for token in _list_received_grants(context)
+        if token.expires_ns > now_ns and covered(token.capabilities, (path,))
     }
+    members = list_fellow_members() if covered(MEMBER_CAPABILITIES, (path,)) else []
+    return partners | {member.peer.did for member in members}

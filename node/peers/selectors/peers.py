@@ -14,6 +14,7 @@ from node.models import Outgoing, Peer
 from node.peers.rules.addresses import describe_clock_offset
 from node.peers.selectors.agreements import list_third_party_access, load_peer_agreements
 from node.peers.selectors.live_status import PeerNetworkSnapshot, take_network_snapshot
+from node.peers.selectors.pools import describe_indirect_access
 from node.selectors import outgoing_visible_to, peers_visible_to
 
 ROWS = 50
@@ -78,7 +79,7 @@ def build_peer_rows(
     identity: Identity, peers: list[Peer], snapshot: PeerNetworkSnapshot
 ) -> list[dict[str, Any]]:
     """Return the table row of each site."""
-    agreed = load_peer_agreements()
+    agreed, indirect_access = load_peer_agreements(), describe_indirect_access()
     outgoing_counts: dict[int, dict[str, int]] = {}
     counts = outgoing_visible_to(identity).filter(peer__in=peers).order_by().values_list("peer", "state")
     for peer_id, state, count in counts.annotate(count=Count("pk")):
@@ -90,6 +91,7 @@ def build_peer_rows(
             "clock": describe_clock_offset(peer.clock_offset_ms),
             "waiting": outgoing_counts.get(peer.pk, {}).get(Outgoing.State.WAITING, 0),
             "undelivered": outgoing_counts.get(peer.pk, {}).get(Outgoing.State.UNDELIVERED, 0),
+            "indirect_access": indirect_access.get(peer.did, ""),
             **agreed.get(peer.did, NO_AGREEMENT),
         }
         for peer in peers

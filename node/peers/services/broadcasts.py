@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypedDict, cast
+from typing import TypedDict, cast
 
 from capabilities.anchor.contexts import find_context_by_did
 from capabilities.config.numbers import NUMBERS
@@ -17,12 +18,12 @@ from capabilities.rules.times import NS
 from capabilities.selectors import get_site_context
 from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope, EnvelopeError, Payload
-from node.actors.rules.handle import EMPTY
+from node.actors.rules.handle import EMPTY, Handle
 from node.models import Peer
 from node.network.admission import REVOCATION, TOPICS
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.services.host import is_p2p_host_up
+from node.peers.services.host import fetch_connected_peers, is_p2p_host_up
 from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import record_peer_seen
 from node.peers.services.sending import (
@@ -34,6 +35,9 @@ from node.peers.services.sending import (
     require_not_refused,
     send_with_retries,
 )
+
+# A site that is off must not hold up the replies of the others until the message expires.
+ROUNDS = 2
 
 
 class BroadcastReply(TypedDict, total=False):
@@ -57,38 +61,55 @@ def broadcast_to_peers(
     request = get_local_actor().compose(
         EMPTY, behavior, payload, reply=True, topic=topic, timeout_s=timeout_s
     )
-    data = request.to_json()
-    entries: list[BroadcastReply] = []
-    sent: list[tuple[BroadcastReply, Destination]] = []
-    for peer in Peer.objects.filter(blocked_at=None).order_by("pk"):
-        entry: BroadcastReply = {"did": peer.did, "name": peer.name}
-        entries.append(entry)
+    peers = list(Peer.objects.filter(blocked_at=None).order_by("pk"))
+    outcomes = dict(_send_to_each(request, peers, timeout_s))
+    return [_build_broadcast_reply(peer, outcomes[peer]) for peer in peers]
+
+
+def _build_broadcast_reply(peer: Peer, outcome: Envelope | Refusal | None) -> BroadcastReply:
+    if not isinstance(outcome, Refusal):
+        payload = outcome.payload() if outcome else None
+        return BroadcastReply(did=peer.did, name=peer.name, outcome="delivered", payload=payload)
+    return BroadcastReply(
+        did=peer.did,
+        name=peer.name,
+        outcome="refused" if isinstance(outcome, RefusedThere) else "unreachable",
+        problem=cast("ProblemDocument", outcome.to_problem()),
+    )
+
+
+def _send_to_each(
+    request: Envelope, peers: Iterable[Peer], timeout_s: float
+) -> Iterator[tuple[Peer, Envelope | Refusal | None]]:
+    """Send a broadcast to each site directly. Yield its verified reply if it has one, or why it has failed."""
+    actor = get_local_actor()
+    is_own_key = request.sender.public_key == actor.handle.public_key
+    destinations: list[tuple[Peer, Destination]] = []
+    work = []
+    for peer in peers:
         try:
-            sent.append((entry, build_peer_destination(peer)))
+            to = build_peer_destination(peer)
         except Refusal as refusal:
-            entry |= _build_failure_reply(refusal)
-    work = [partial(send_with_retries, to, data, "broadcast", timeout_s) for _, to in sent]
+            yield peer, refusal
+            continue
+        copy = actor.sign_broadcast(request, peer.did) if is_own_key else request
+        destinations.append((peer, to))
+        work.append(partial(send_with_retries, to, copy.to_json(), "broadcast", timeout_s, ROUNDS))
     for index, future in run_concurrently(work, timeout_s):
-        entry, to = sent[index]
+        peer, to = destinations[index]
         try:
             with recording_failure(to):
                 if future is None:
                     raise build_no_response_error(to, timeout_s)
-                entry |= {
-                    "outcome": "delivered",
-                    "payload": _parse_broadcast_response(to, request, future.result()),
-                }
+                outcome: Envelope | Refusal | None = _parse_broadcast_response(to, request, future.result())
         except Refusal as refusal:
-            entry |= _build_failure_reply(refusal)
-    return entries
+            outcome = refusal
+        yield peer, outcome
 
 
-def _build_failure_reply(refusal: Refusal) -> BroadcastReply:
-    outcome = "refused" if isinstance(refusal, RefusedThere) else "unreachable"
-    return {"outcome": outcome, "problem": cast("ProblemDocument", refusal.to_problem())}
-
-
-def _parse_broadcast_response(to: Destination, request: Envelope, delivery: tuple[bytes, str, float]) -> Any:
+def _parse_broadcast_response(
+    to: Destination, request: Envelope, delivery: tuple[bytes, str, float]
+) -> Envelope | None:
     data, address, rtt_ms = delivery
     try:
         documents = json.loads(data)
@@ -96,14 +117,12 @@ def _parse_broadcast_response(to: Destination, request: Envelope, delivery: tupl
         documents = None
     if not isinstance(documents, list):
         raise Unreachable("http", "the answer is not a list of replies", address=address)
-    payload = (
-        extract_verified_reply(json.dumps(documents[0]).encode(), replace(request, to=to.handle))
-        if documents
-        else None
-    )
+    reply = json.dumps(documents[0]).encode() if documents else None
+    payload = extract_verified_reply(reply, replace(request, to=to.handle)) if reply else None
     if to.peer is not None:
         record_peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
-    return require_not_refused(payload, to)
+    require_not_refused(payload, to)
+    return Envelope.parse(reply) if reply else None
 
 
 # While a broadcast waits for replies, messages to its reply path reach no other behavior. So it must be a user's own.
@@ -114,28 +133,42 @@ WAITING = SharedSupply(
 
 
 def gather_broadcast_replies(request: Envelope) -> list[Envelope]:
-    """Publish a broadcast of a user of this site; return the replies, each signed by the site that sent it.
+    """Pass a broadcast of a user of this site on; return the replies, each signed by the site that sent it.
 
-    This takes until all members have replied or the message expires, `envelope_expiry_s` at most. Return nothing where
-    no host runs or the replies go to another site. Refusal `busy` when the user sends too many broadcasts.
+    The known sites get it directly, and the libp2p network gets it on its topic. This takes until all have replied or
+    the message expires, `envelope_expiry_s` at most. Return nothing if the replies go to another site. Refusal `busy`
+    when the user sends too many broadcasts.
     """
     is_eligible = request.sender.host == get_local_actor().handle.host and request.reply_to.startswith(
         REPLIES
     )
     # `gossip_revocations` publishes revocations, in messages of a size that peers accept.
     is_eligible = is_eligible and request.topic in TOPICS and request.topic != REVOCATION
-    left_s = min((request.expires_ns - time.time_ns()) / NS, NUMBERS.envelope_expiry_s)
-    if (
-        not is_eligible
-        or left_s <= 0
-        or OUTSIDE.network is None
-        or not is_p2p_host_up()
-        or not _is_local_did(request.sender.did)
-    ):
+    if not is_eligible or _compute_time_left_s(request) <= 0 or not _is_local_did(request.sender.did):
+        return []
+    with WAITING.hold_slot((request.sender.did,)):
+        # A site answers a message once, so those that hear it on the topic get no second copy.
+        listeners = fetch_connected_peers()
+        peers = [
+            peer
+            for peer in Peer.objects.filter(blocked_at=None)
+            if Handle.from_did(peer.did).host not in listeners
+        ]
+        outcomes = _send_to_each(request, peers, _compute_time_left_s(request))
+        replies = [outcome for _, outcome in outcomes if isinstance(outcome, Envelope)]
+        return replies + _gather_on_topic(request)
+
+
+def _compute_time_left_s(request: Envelope) -> float:
+    return min((request.expires_ns - time.time_ns()) / NS, NUMBERS.envelope_expiry_s)
+
+
+def _gather_on_topic(request: Envelope) -> list[Envelope]:
+    left_s = _compute_time_left_s(request)
+    if OUTSIDE.network is None or not is_p2p_host_up() or left_s <= 0:
         return []
     try:
-        with WAITING.hold_slot((request.sender.did,)):
-            documents = json.loads(OUTSIDE.network.gather(request.to_json(), left_s))
+        documents = json.loads(OUTSIDE.network.gather(request.to_json(), left_s))
     except Unreachable:
         return []
     return [

@@ -54,6 +54,14 @@ def read_endpoint_status() -> EndpointStatus:
     return EndpointStatus(EndpointState.STARTING) if status.state is EndpointState.OFF else status
 
 
+def read_own_endpoint_address() -> str | None:
+    """Return the endpoint's address for other sites: empty if it is off, and None while it is down."""
+    status = read_endpoint_status()
+    if status.state is EndpointState.OFF:
+        return ""
+    return str(status.address) if status.address else None
+
+
 def reload_endpoint() -> None:
     """Make the endpoint read its settings and the known sites again, once the current transaction has committed."""
     transaction.on_commit(_request_reload)

@@ -30,11 +30,12 @@ from capabilities.token.revocations import accept_revocations, list_revocations_
 from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, subsumes, verify_token
 from node.models import Peer, PeerEvent
+from node.peers.exclusions import is_agreement_end
 from node.peers.rules.addresses import AddressRecord, RecordDocument, estimate_clock_offset_ns
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.rules.endpoint import EndpointAddress, EndpointState
-from node.peers.services import outgoing, sending
-from node.peers.services.endpoint import read_endpoint_status, store_peer_endpoint
+from node.peers.rules.endpoint import EndpointAddress
+from node.peers.services import outgoing, pools, sending
+from node.peers.services.endpoint import read_own_endpoint_address, store_peer_endpoint
 from node.peers.services.peers import (
     accept_peer_release,
     issue_own_address_record,
@@ -75,8 +76,9 @@ def store_renewed_tokens(peer: Peer, document: Any) -> int:
     except (TokenError, InvalidJsonError) as error:
         logger.warning("the renewed tokens of %s are not used: %s", peer, error.detail)
         return 0
-    if fresh:
-        add_anchors(CONTEXT, provide=fresh)
+    for token in fresh:
+        replaced = next(held_token for held_token in held if subsumes(token, held_token))
+        add_anchors(CONTEXT, provide=(token,), scope=context.agreements.get_scope(replaced))
     return len(fresh)
 
 
@@ -88,7 +90,6 @@ def _is_renewal(token: Token, held: list[Token]) -> bool:
 
 HELLO = sending.HELLO
 GREET, GREET_BACK = "workers.tasks.peers.greet", "workers.tasks.peers.greet_back"
-GREET_OTHERS = "workers.tasks.peers.greet_others"
 # A site that we greeted within the last two rounds needs no hello in return for its own.
 BACK_AFTER = timedelta(seconds=NUMBERS.peer_hello_s * 2)
 MS = 1_000_000
@@ -124,7 +125,9 @@ def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
             pause_s = compute_backoff_s(failures, first_s=2.0)
             enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE, after_s=pause_s)
         raise
-    except RefusedThere:
+    except RefusedThere as refusal:
+        if is_agreement_end(refusal):
+            pools.end_memberships_with(peer.did)
         # An old release refuses the fields that it does not know, and does not say which release it is.
         with suppress(RefusedThere, Unreachable):
             sending.require_supported_release(peer)
@@ -160,7 +163,7 @@ def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
             if payload.get("Record") is not None:
                 _store_address_record(payload["Record"], peer, offset_ns)
         accept_peer_release(peer, payload.get("Version"))
-        _store_endpoint(peer, payload.get("Endpoint"))
+        store_reported_endpoint(peer, payload.get("Endpoint"))
         added += store_hello_revocations(peer, payload)
         _synced_dids.add(peer.did)
         if payload.get("More") is not True:
@@ -169,14 +172,6 @@ def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
     clock_warning = SiteClockDiffers(peer.clock_offset_ms) if clock and peer.clock_offset_ms else None
     record_peer_event(peer, PeerEvent.Kind.HELLO, clock_warning, response.rtt_ms)
     return Greeting(to.handle.did, response.rtt_ms, clock, added)
-
-
-def schedule_hellos_to_others(exclude: Peer) -> None:
-    """Say hello soon to the sites other than `exclude`, which has just given this site a token.
-
-    A hello carries all tokens. Those who accept the new one should know of it before they revoke another.
-    """
-    enqueue_on_commit(GREET_OTHERS, exclude.pk, time.time(), queue=NETWORK_QUEUE)
 
 
 def _send_hello(to: Destination, peer: Peer, ahead_ns: int) -> PeerResponse:
@@ -201,13 +196,12 @@ def _build_endpoint_field(name: str) -> dict[str, str]:
 
     The address stands beside the record, so the signature of the hello covers it.
     """
-    status = read_endpoint_status()
-    if status.state is EndpointState.OFF:
-        return {name: ""}
-    return {name: str(status.address)} if status.address else {}
+    address = read_own_endpoint_address()
+    return {} if address is None else {name: address}
 
 
-def _store_endpoint(peer: Peer, reported: object) -> None:
+def store_reported_endpoint(peer: Peer, reported: object) -> None:
+    """Store the address that the other site reports for its endpoint."""
     if not isinstance(reported, str):
         return
     try:
@@ -222,7 +216,8 @@ def _store_address_record(document: Any, peer: Peer, offset_ns: int) -> None:
     except Refusal as error:
         logger.warning("the address record of %s is not used: %s", peer, error.detail)
         return
-    if record.did == peer.did:
+    # The site may have been removed while its response was on the way.
+    if record.did == peer.did and Peer.objects.filter(pk=peer.pk).exists():
         upsert_peer(record, Peer.Via.HELLO)
 
 
@@ -282,7 +277,7 @@ def handle_incoming_hello(
         record_peer_event(peer, PeerEvent.Kind.GREETED)
         clock = record_clock_offset(peer, (remote_ns - now_ns) // MS)
         accept_peer_release(peer, remote_version)
-        _store_endpoint(peer, endpoint)
+        store_reported_endpoint(peer, endpoint)
         outgoing.flush_outgoing(peer)
         if was_unreachable or peer.greeted_at is None or timezone.now() - peer.greeted_at > BACK_AFTER:
             # The site has just come up: greet it now, so that both sides know each other before our next round.

@@ -1,7 +1,8 @@
 """Inviting and joining: a single-use link becomes anchors on both sites, or a refusal with the reason.
 
 Each site gives the other one signed delegation. The giver stores it as a require anchor (and as a token that it can
-revoke), the receiver as a provide anchor. Root anchors never change. Both requests can be repeated without harm.
+revoke), the receiver as a provide anchor. Both anchors concern only these two sites; an invitation into a shared
+pool also gives the joining site a membership. Root anchors never change. Both requests can be repeated without harm.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities import services
+from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.key.rules.did import decode_did_key
@@ -36,6 +38,7 @@ from node.actors.registry import Call
 from node.actors.rules.envelope import compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO
+from node.gossip.messages import GOSSIP_TASK
 from node.machine.services.hardware import record_node_event
 from node.models import Invitation, Peer
 from node.peers.exclusions import clear_agreement_end, find_agreement_end, record_agreement_end
@@ -43,9 +46,11 @@ from node.peers.rules import invitations
 from node.peers.rules.addresses import AddressRecord
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.endpoint import is_loopback_address, order_with_endpoint
-from node.peers.rules.invitations import BASE_CAPABILITIES, TOPICS, InvitationLink
+from node.peers.rules.invitations import BASE_CAPABILITIES, POOL, TOPICS, InvitationLink
+from node.peers.rules.membership import Membership
 from node.peers.rules.reachability import explain_join_failure
-from node.peers.services import hello
+from node.peers.selectors.pools import find_pool_to_extend
+from node.peers.services import hello, pools
 from node.peers.services.endpoint import (
     load_endpoint_settings,
     reload_endpoint,
@@ -74,6 +79,7 @@ from node.statements.sites import (
     JoinedSite,
     SiteInvited,
 )
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)
 ACCEPT = "/dms/node/peers/accept"
@@ -110,13 +116,14 @@ def invite_site(
     lifetime: timedelta,
     agreement_lifetime: timedelta,
     note: str,
+    is_shared: bool = False,
 ) -> tuple[Invitation, InvitationLink]:
     """Create an invitation. The link is only returned; it is not stored."""
-    offers, asks = (
-        invitations.validate_invitation_paths(can, "Can"),
-        invitations.validate_invitation_paths(want, "Want"),
-    )
+    pooled = (POOL,) if is_shared else ()
+    offers = invitations.validate_invitation_paths((*can, *pooled), "Can")
+    asks = invitations.validate_invitation_paths((*want, *pooled), "Want")
     _require_can_grant(call.invoker, offers)
+    membership = find_pool_to_extend() if is_shared else None
     endpoint = wait_for_endpoint()
     if endpoint is None:
         addresses = require_own_addresses()
@@ -136,12 +143,15 @@ def invite_site(
         asks,
         tls=read_own_tls_fingerprint(),
         endpoint=endpoint,
+        is_shared=is_shared,
     )
     link = link.sign(custody.node_key())
     with transaction.atomic():
         row = Invitation.objects.create(
             did=link.holder,
             note=note,
+            is_shared=is_shared,
+            pool=membership.pool_did if membership else "",
             offers=list(offers),
             asks=list(asks),
             created_by=call.invoker,
@@ -185,7 +195,7 @@ class JoinResult:
 def join_peer_site(call: Call, text: str) -> JoinResult:
     """Join the site that made the link. Refusal says why one of the two sites does not agree."""
     link = parse_site_invitation(text)
-    _require_can_grant(call.invoker, link.asks)
+    _require_can_grant(call.invoker, (*link.asks, POOL) if link.is_shared else link.asks)
     addresses = _list_link_addresses(link)
     issued_token, fresh = _ensure_delegation(link.did, link.asks, ns_to_datetime(link.until_ns))
     record = issue_own_address_record()
@@ -208,6 +218,7 @@ def join_peer_site(call: Call, text: str) -> JoinResult:
     remote_record = AddressRecord.parse(response.get("Record"), now_ns=time.time_ns())
     if remote_record.did != link.did:
         raise Refusal("bad_address_record", f"{link.did} answers with the record of {remote_record.did}")
+    membership = _validate_received_membership(response.get("Membership"), link) if link.is_shared else None
     with transaction.atomic():
         clear_agreement_end(link.did)
         _store_anchor(Anchor.Kind.REQUIRE, issued_token)
@@ -218,11 +229,14 @@ def join_peer_site(call: Call, text: str) -> JoinResult:
             # The hello has little time, so it must not begin with an address that has just failed.
             record_peer_seen(peer, address=used_address)
         record_node_event(call.node, "peer", JoinedSite(str(peer)), actor=call.invoker.did, peer=peer.did)
-        hello.schedule_hellos_to_others(peer)
+        if membership is not None:
+            pools.store_own_membership(membership)
     try:
         hello.greet_peer(peer)
     except Refusal as refusal:
         logger.warning("joined %s, but it does not answer hello: %s", peer, refusal.detail)
+    if membership is not None:
+        enqueue_on_commit(GOSSIP_TASK, queue=NETWORK_QUEUE)
     peer.refresh_from_db()
     return JoinResult(peer, issued_token, received_token)
 
@@ -262,8 +276,13 @@ def parse_site_invitation(text: str) -> InvitationLink:
     return link
 
 
-def accept_joining_site(call: Call, record_document: Any, token_document: Any, proof: str) -> Token:
-    """Accept the site that holds the link; return its token. The same site may ask again."""
+def accept_joining_site(
+    call: Call, record_document: Any, token_document: Any, proof: str
+) -> tuple[Token, Membership | None]:
+    """Accept the site that holds the link; return its token, and its membership in a shared pool.
+
+    The same site may ask again.
+    """
     row = Invitation.objects.filter(did=call.invoker.did).first()
     if row is None:
         raise Refusal(
@@ -323,8 +342,8 @@ def accept_joining_site(call: Call, record_document: Any, token_document: Any, p
         record_node_event(
             call.node, "peer", InvitedSiteJoined(str(peer)), actor=row.created_by.did, peer=peer.did
         )
-        hello.schedule_hellos_to_others(peer)
-    return issued_token
+        membership = pools.admit_pool_member(peer.did, row.pool) if row.is_shared else None
+    return issued_token, membership
 
 
 def refuse_outdated_joiner(did: str) -> None:
@@ -346,6 +365,7 @@ def terminate_agreement(call: Call, peer: Peer) -> int:
         Invitation.objects.filter(used_by=peer.did, ended_at=None).update(ended_at=call.now)
         rows = list(TokenRow.objects.filter(subject=peer.did, context__in=("", CONTEXT), revoked_at=None))
         services.revoke_issued_tokens(rows)
+        pools.end_memberships_with(peer.did)
         for anchor in Anchor.objects.filter(
             context=CONTEXT, kind__in=[Anchor.Kind.REQUIRE, Anchor.Kind.PROVIDE], token__isnull=False
         ):
@@ -473,10 +493,23 @@ def _validate_received_token(document: Any, *, issuer: str, subject: str, paths:
     return token
 
 
+def _validate_received_membership(document: object, link: InvitationLink) -> Membership:
+    membership = Membership.parse(document, site_did=get_site_identity().did, now_ns=time.time_ns())
+    if membership.inviter_did != link.did:
+        raise Refusal(
+            "bad_token", f"expected a membership from {link.did}, got one from {membership.token.issuer}"
+        )
+    return membership
+
+
 def _store_anchor(kind: str, token: Token) -> None:
     Anchor.objects.get_or_create(
         context=CONTEXT,
         kind=kind,
         key=token.key,
-        defaults={"token": token.document(), "expires_at": ns_to_datetime(token.expires_ns)},
+        defaults={
+            "token": token.document(),
+            "scope": AnchorScope.PAIR,
+            "expires_at": ns_to_datetime(token.expires_ns),
+        },
     )

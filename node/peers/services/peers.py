@@ -14,10 +14,12 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
+from capabilities.models import Anchor
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from capabilities.rules.statements import PlainText, Statement
+from capabilities.selectors import CONTEXT
 from capabilities.statement_columns import build_event_columns
 from node.actors.registry import Call
 from node.hosts.rules.lease import get_own_leader_term
@@ -126,10 +128,12 @@ def upsert_peer(record: AddressRecord, via: str) -> Peer:
                 hint=f"end the agreement with some of them: {DMS} machines peers end DID",
             )
         peer, _ = Peer.objects.get_or_create(did=record.did, defaults={"via": via})
+        # A former member of a shared pool has new rights here, or it would not become known.
+        Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.REMOVED, key=record.did).delete()
     values: dict[str, object] = {}
     if via != Peer.Via.HELLO:
         values["via"] = via
-    if peer.record is None or int(peer.record.get("issued", 0)) <= record.issued_ns:
+    if peer.record_version <= record.issued_ns:
         values |= {
             "name": record.name.replace("\x00", ""),
             "addresses": list(record.addresses),

@@ -135,7 +135,7 @@ OP: /dms/node/benchmark /dms/node/capability/set /dms/node/drain /dms/node/logge
 OP: /dms/node/logger/status /dms/node/metrics/get /dms/node/onboarding/offboard /dms/node/onboarding/onboard
 OP: /dms/node/peers/outgoing /dms/node/peers/outgoing/again /dms/node/peers/outgoing/discard
 OP: /dms/node/status /dms/node/queue/share
-V: /public/callback
+V: /public/callback /public/gossip
 OP: /dms/node/peers/check /dms/node/peers/dht /dms/node/peers/score
 OP: /dms/node/peers/list /dms/node/peers/ping /dms/node/peers/self /dms/node/preferences/get
 OP: /dms/node/preferences/set /dms/node/quota/list /dms/node/quota/set

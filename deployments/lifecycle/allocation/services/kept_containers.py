@@ -102,7 +102,7 @@ def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
 def _build_may_keep_filter() -> Q:
     """Return the condition for allocations that may leave anything on their node."""
     offered = Q(node__onboarding__isnull=False, deployment__delete_wanted=False)
-    return offered & ~Q(deployment__site__in=get_site_context().ended)
+    return offered & ~Q(deployment__site__in=get_site_context().parted)
 
 
 def _build_restartable_filter() -> Q:

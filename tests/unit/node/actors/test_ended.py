@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from datetime import timedelta
 from importlib import import_module
 from typing import Any
 
@@ -11,18 +12,16 @@ from django.apps import apps
 
 from capabilities import services
 from capabilities.anchor import contexts
-from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, issue_token
-from node.actors import invocation
-from node.actors.rules.handle import Handle
 from node.models import Peer
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.peers import build_peer_rows
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.invitations import accept_invitation, create_invitation, invoke
-from tests.support.node.messaging import LocalSite, Sender, parse_reply
+from tests.support.node.messaging import LocalSite
+from tests.support.node.pools import send_with_token
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/node/peers/end"
@@ -45,23 +44,7 @@ def given(by: FakeSite, to: FakeSite, chain: Token | None = None) -> Token:
 def says(
     here: LocalSite, site: FakeSite, token: Token, path: str = WHO, payload: Any = None, topic: str = ""
 ) -> Any:
-    """Return what the door answers a site that brings along what rests on `token`."""
-    to, mine = here.handle, CapabilityContext(site.did, provide=(token,))
-    ends = time.time_ns() + 60 * 10**9
-    if topic:
-        tokens = mine.provide_broadcast(
-            site.key, own_id=site.did, topic=topic, expires_ns=ends, capabilities=[path]
-        )
-    else:
-        tokens = mine.provide(
-            site.key, target_did=to.did, own_id=site.did, target_id=to.did, expires_ns=ends, invoke=[path]
-        )
-    sender = Handle.from_key(site.key.public)
-    more = {"topic": topic} if topic else {}
-    message = Sender(site.key).message(
-        None if topic else to, path, payload, sender=sender, capabilities=tokens, **more
-    )
-    return parse_reply(invocation.receive(message.to_json()))
+    return send_with_token(here, site, token, path, payload, topic)
 
 
 def greets(here: LocalSite, site: FakeSite, token: Token) -> Any:
@@ -74,9 +57,14 @@ def allowed(here: LocalSite, who: FakeSite, path: str = WHO) -> bool:
 
 @pytest.fixture
 def common(here: LocalSite) -> FakeSite:
-    """A site that this one has joined, and that lets others into its network."""
+    """A site that this one has joined, and whose delegates it trusts with an anchor of its own."""
     made = FakeSite(name="common")
     accept_invitation(here, create_invitation(here, Can=["/test"]), made)
+    paths = ("/public", "/broadcast", "/test")
+    trust = services.grant_capabilities(
+        here.node.identity, made.did, paths, timedelta(days=1), topics=["/test"]
+    )
+    contexts.add_anchors("dms", require=[trust])
     return made
 
 

@@ -31,7 +31,7 @@ class Asking(FakeP2pHost):
 
 
 def test_broadcast_is_published_only_for_users_of_this_site(monkeypatch: pytest.MonkeyPatch) -> None:
-    host, own, stranger = Asking(), Sender(), Sender()
+    host, own, stranger = Asking({"peers": {}}), Sender(), Sender()
     with create_local_site() as here, install_fake_host(host):
 
         def broadcast(who: Sender, topic: str = HELLO) -> list[object]:

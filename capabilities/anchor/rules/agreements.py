@@ -1,0 +1,73 @@
+"""How agreements between sites limit a context's anchors: whose tokens count, and who is shown a token.
+
+An ordinary anchor reaches everybody to whom its subject delegates. The anchor of an agreement must not, or a friend
+could lend this machine to strangers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from capabilities.token.rules.chains import anchor_accepts_token, covered
+from capabilities.token.rules.token_format import Token
+
+
+class AnchorScope(StrEnum):
+    """The sites that a require or provide anchor concerns."""
+
+    # Its subject, and everybody to whom the subject delegates.
+    ANY = ""
+    # Only the two sites of an agreement.
+    PAIR = "pair"
+    # The members of a shared pool.
+    POOL = "pool"
+
+
+@dataclass(frozen=True, slots=True)
+class Agreements:
+    """The scopes of a site's anchors by token key, and the exceptions to them.
+
+    `admitted` holds the pairs (guest, partner) in which a guest may use what its partner's agreement with this site
+    grants. `removed` holds the DIDs of the sites that shared a pool with this one, and no longer do.
+    """
+
+    scopes: Mapping[str, AnchorScope] = field(default_factory=dict)
+    admitted: frozenset[tuple[str, str]] = frozenset()
+    removed: frozenset[str] = frozenset()
+
+    def get_scope(self, anchor: Token) -> AnchorScope:
+        """Return the scope of a require or provide anchor."""
+        return self.scopes.get(anchor.key, AnchorScope.ANY)
+
+    def accepts_token(self, anchor: Token, token: Token) -> bool:
+        """Return whether a require anchor accepts `token`, within the anchor's scope."""
+        if not anchor_accepts_token(anchor, token):
+            return False
+        is_partner_or_guest = (
+            token.issuer == anchor.subject or (token.issuer, anchor.subject) in self.admitted
+        )
+        return is_partner_or_guest or self.get_scope(anchor) is not AnchorScope.PAIR
+
+    def select_shown_anchors(
+        self, provide: Iterable[Token], target_did: str, paths: tuple[str, ...]
+    ) -> list[Token]:
+        """Return the provide anchors that a message for `paths` may show to a site, or to everybody without one.
+
+        A token names its issuers, so it would tell the receiver with whom else this site pools.
+        """
+        shown = [
+            anchor
+            for anchor in provide
+            if self.get_scope(anchor) is not AnchorScope.PAIR or anchor.issuer == target_did
+        ]
+        if any(
+            anchor.chain is None and anchor.issuer == target_did and covered(anchor.capabilities, paths)
+            for anchor in shown
+        ):
+            return [anchor for anchor in shown if self.get_scope(anchor) is not AnchorScope.POOL]
+        return shown
+
+
+NO_AGREEMENTS = Agreements()

@@ -1,0 +1,1 @@
+"""The format of the records, and the choices of a round of gossip."""

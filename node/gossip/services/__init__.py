@@ -1,0 +1,1 @@
+"""Rounds of gossip, and the records that they sign and store."""
