@@ -1,6 +1,6 @@
 """The last notices of a node about an instance, as they are stored and reported to the orchestrator.
 
-Releases before 0.6 store, send and read only the lines. Later ones add a document with the statement of each.
+Releases before 0.6 have stored only the lines. Later ones add a document with the statement of each.
 """
 
 from __future__ import annotations

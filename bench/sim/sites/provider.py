@@ -231,7 +231,7 @@ class Job(Deployment):
             return
         report, told, sent = self._report(), self._told, self.world.now
         known = told is not None and (told.job, told.instances) == (report.job, report.instances)
-        if known and report.job.status in TERMINAL:
+        if known and report.status in TERMINAL:
             return
         if known and self._next_at > self.world.loop.now:
             self._reporting.set(self._next_at)

@@ -40,7 +40,7 @@ def mark_command(command: ExecCommand, login: SshLogin) -> ExecCommand:
     """Return an ssh command with the variable by which the processes of its login are found."""
     ssh = command.ssh
     assert ssh is not None
-    # Virtual machines refuse ssh, which a provider of release 0.4 recognizes only without variables.
+    # Virtual machines refuse ssh, so they have no processes to find.
     variables = {**ssh.variables, login.marker: "1"} if login.allocation.abilities.reaches_inside else {}
     return replace(command, argv=replace(ssh, variables=variables).argv)
 

@@ -7,10 +7,10 @@
 
 Small files share a chunk: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
 is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
-seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that, and its `owner`, [uid, gid].
+seconds since 1970, such as "1700000000.25", and its `owner` is [uid, gid].
 
 No link leads out of the folder. Only an image may need such a link, so a folder of a build lists them apart, as
-`"links": {"site": "/etc/available/site"}`. Nothing but a build reads this member, and earlier releases ignore it.
+`"links": {"site": "/etc/available/site"}`. Nothing but a build reads this member.
 """
 
 from __future__ import annotations

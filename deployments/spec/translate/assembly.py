@@ -188,7 +188,6 @@ def _build_allocation(service: ComposeService, names: dict[str, str], aliases: l
         policy["drain_period"] = service.place.drain_period
     allocation |= {"resources": resources, "execution": service.execution | policy}
     if service.depends_on:
-        # A site of an earlier release reads only the first of the two.
         allocation["depends_on"] = [names[other] for other in service.depends_on]
         allocation["wait_for"] = {names[other]: wait.condition for other, wait in service.depends_on.items()}
     if service.awaited_to_end:

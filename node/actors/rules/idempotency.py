@@ -9,7 +9,7 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 
 KEY_HEADER: Final = "Idempotency-Key"
-# Every response of the API has this header, with the seconds for which keys are kept. Sites before 0.5 ignore keys.
+# Every response of the API has this header, with the seconds for which keys are kept.
 SUPPORT_HEADER: Final = "DMS-Idempotency-TTL"
 IN_PROGRESS: Final = "request_in_progress"
 KEY_MAX_LENGTH: Final = 255

@@ -1,4 +1,4 @@
-"""How warnings about affected work travel over HTTP. Sites of earlier releases ignore the request's header."""
+"""How warnings about affected work travel over HTTP."""
 
 from __future__ import annotations
 

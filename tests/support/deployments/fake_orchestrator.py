@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
@@ -45,12 +46,21 @@ def commit(
     *,
     key: str = ID,
     now: datetime | None = None,
+    nonce: int = 0,
+    nodes: Mapping[str, str] = {},
+    attempts: Mapping[str, int] = {},
     **more: Any,
 ) -> Deployment:
-    """Ask this site to hold room for all allocations of a tree, in the round `epoch`."""
+    """Ask this site to hold room for all allocations of a tree, by default on `node` and in the round `epoch`."""
     held = [
-        WantedInstance(name=name, round=epoch, peer=node.peer_id, desired=Desired.HOLD)
-        for ensemble_node in tree["nodes"].values()
+        WantedInstance(
+            name=name,
+            round=nonce or epoch,
+            peer=nodes.get(node_name, node.peer_id),
+            desired=Desired.HOLD,
+            attempts=attempts.get(name, 0),
+        )
+        for node_name, ensemble_node in tree["nodes"].items()
         for name in ensemble_node["allocations"]
     ]
     return _send_part(site, key, epoch, now, **{"instances": held, "ensemble": part(tree)} | more)

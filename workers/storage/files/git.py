@@ -261,7 +261,7 @@ def _store_commit(store: BundleStore, git: _Git, repository: Repository, commit:
         entries = [entry for entry in entries if not (entry.path_segments and selection.matches(entry.path))]
         left_out += [f"{omission.path} is a credential" for omission in selection.withheld_credentials]
     bundle = store_folder_bundle(store, entries, repository)
-    if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
+    if repository.dockerfile is not None:  # ignored files need not travel to the node that builds
         ignored = load_build_ignore_rules(store, bundle.digest, repository.dockerfile)
         kept = ignored.filter_entries(sorted([*entries, *outward], key=lambda entry: entry.path_segments))
         bundle = store_folder_bundle(store, _separate_outward_links(list(kept), set(outward)), repository)

@@ -44,7 +44,7 @@ class DryRun(SyncPass):
         return not self._equality.is_equal(source, target) and self._content_differs(source, target)
 
     def _content_differs(self, source: VolumeEntry, target: VolumeEntry) -> bool:
-        # In either direction this computer hashes, because a read-only end of release 0.4 can only compare.
+        # In either direction this computer hashes, and the other end compares.
         local, remote = self._source, self._target
         if not isinstance(local, LocalEndpoint):
             local, remote = remote, local

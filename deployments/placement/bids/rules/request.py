@@ -84,9 +84,9 @@ FEATURES: Final = WORKLOAD_FEATURES | {
 }
 
 
-def explain_unknown_feature(reason: Mapping[str, str], machine: str) -> Mapping[str, str]:
+def explain_unknown_feature(reason: Mapping[str, object], machine: str) -> Mapping[str, object]:
     """Return a site's reason for declining, in other words if it has taken a feature for an allowance."""
-    kind, _, feature = reason.get("check", "").partition(".")
+    kind, _, feature = str(reason.get("check", "")).partition(".")
     if kind != "confinement" or feature not in FEATURES:
         return reason
     return {
@@ -363,7 +363,7 @@ def to_ledger_resources(spec: ResourceSpec) -> Resources:
 def derive_bid_resources(spec: AllocationSpec) -> Resources:
     """Return an allocation's resources with the CUDA in its image's tag, so that no machine pulls the image in vain.
 
-    This is only an early form of the check at the start, so earlier releases may ignore it.
+    This is only an early form of the check at the start, so a site may ignore it.
     """
     resources = to_ledger_resources(spec.resources)
     image, environment = spec.workload.image, spec.workload.environment

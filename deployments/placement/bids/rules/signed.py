@@ -94,7 +94,7 @@ class BidTerms:
             "Contract": self.contract,
             "OfflineLimitSeconds": _format_number(self.offline_limit_s),
             "Interruptible": self.interruptible,
-            # Release 0.4 refuses a bid whose rows in `GPUs` are longer.
+            # The rows in `GPUs` have a fixed length. Further facts go by name.
             "GPUs": [list(map(str, kind[:GPU_ROW_LENGTH])) for kind in self.gpus],
             "GPUDetails": [
                 {name: str(getattr(kind, name)) for name in GpuKind._fields[GPU_ROW_LENGTH:]}

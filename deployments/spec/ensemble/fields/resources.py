@@ -95,7 +95,7 @@ class GpuSpec(Spec):
 
     @property
     def has_minimums(self) -> bool:
-        """Whether it has a field that releases before 0.5 would ignore."""
+        """Whether it has a `min_` field."""
         return bool(self.min_memory_bytes or self.min_cuda or self.min_compute_capability)
 
 
@@ -251,7 +251,7 @@ def read_resources(
     disk = 0
     if storage := top.open_child("disk", _DISK, required="write `disk: {size: 1}` (GiB)"):
         uses_free_disk = _has_limit(storage, FREE)
-        # A workload with a limit can write without a disk of its own. But earlier releases drop the limit `free`.
+        # A workload with a limit can write without a disk of its own. With `free`, it still reserves some.
         disk = _read_size(storage, may_be_zero=storage.find(LIMIT) is not None and not uses_free_disk)
         details["disk"] = _read_text_fields(storage, "type", "model", "vendor", "interface")
         details["disk"] |= {LIMIT: FREE} if uses_free_disk else _read_size_limit(storage, disk)
