@@ -46,7 +46,8 @@ def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
 
 class TestRelease06:
     @pytest.fixture(scope="class")
-    def bed(self) -> Iterator[Bed]:
+    @classmethod
+    def bed(cls) -> Iterator[Bed]:
         with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_6)}:1") as running:
             yield running
 

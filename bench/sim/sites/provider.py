@@ -230,7 +230,11 @@ class Job(Deployment):
         if self._sending or not self.site.up:
             return
         report, told, sent = self._report(), self._told, self.world.now
-        known = told is not None and (told.job, told.instances) == (report.job, report.instances)
+        known = told is not None and (told.status, told.job, told.instances) == (
+            report.status,
+            report.job,
+            report.instances,
+        )
         if known and report.status in TERMINAL:
             return
         if known and self._next_at > self.world.loop.now:

@@ -13,6 +13,7 @@ from deployments.models import Allocation
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.reports import respond_with_job_report
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
@@ -86,14 +87,14 @@ def test_host_machine_uses_the_published_address_of_the_site(
     assert (found["DMS_WEB0_HOST"], found["DMS_WEB1_HOST"]) == ("dms.example.org", "10.0.0.1")
 
 
-def test_commit_response_gives_the_host_address_of_each_port(machines: list[Node]) -> None:
+def test_report_gives_the_host_address_of_each_instance(machines: list[Node]) -> None:
     other, now = factories.make_owner("orchestrator"), timezone.now()
     ensemble, _ = parse_or_refuse(tree(*machines[1:]))
     respond_to_bid_request(other, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, 1), now)
     peers = {name: spec.peer for name, spec in ensemble.nodes.items()}
-    answer = commit(other, machines[0], tree(*machines[1:]), nodes=peers)
-    hosts = {name: [port.host for port in ports] for name, ports in answer.ports.items()}
-    assert hosts == {"web0": ["10.0.0.1"], "web1": ["10.0.0.2"]}
+    job = commit(other, machines[0], tree(*machines[1:]), nodes=peers)
+    reports = respond_with_job_report(job.pk, now).parse_instance_reports()
+    assert {report.name: report.host for report in reports} == {"web0": "10.0.0.1", "web1": "10.0.0.2"}
 
 
 @pytest.mark.parametrize(

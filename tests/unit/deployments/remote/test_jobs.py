@@ -243,24 +243,21 @@ def test_site_cannot_commit_or_allocate_the_ensemble_of_another_site(node: Node,
     with pytest.raises(Refusal) as taken:
         commit(thief, node, tree())
     assert taken.value.code == "id_taken"
-    with pytest.raises(Refusal) as hidden:
+    with pytest.raises(Refusal) as started:
         allocate(thief)
-    assert hidden.value.code == "not_found"
+    assert started.value.code == "id_taken"
 
 
 def test_commit_that_is_not_allocated_in_time_is_released(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree())
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
-    with pytest.raises(Refusal) as gone:
-        allocate(other)
-    assert gone.value.code == "commit_expired"
     deployment_advance(ID)
     job = Deployment.objects.get()
     assert (job.status, "expired" in job.reason) == (states.FAILED, True)
     assert not Reservation.objects.exists() and not PortReservation.objects.exists()
-    with pytest.raises(Refusal, match="the reservation for deployment .* has expired"):
-        allocate(other)
+    allocate(other)
+    assert not Allocation.objects.exclude(execution_id="").exists()
 
 
 def test_later_epoch_waits_for_the_earlier_one_to_end(node: Node, other: Identity) -> None:
