@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -191,6 +191,16 @@ class FakeProvider:
             "Reason": "",
             "LeaseOver": self.lapsed,
             "Allocations": rows,
+            "Metered": [
+                [
+                    f"{row['name']}~{row['round']}",
+                    0,
+                    int(datetime.fromisoformat(self.started_at).timestamp()),
+                    None,
+                ]
+                for row in rows
+                if row["status"] == "running"
+            ],
         } | more
 
 

@@ -243,7 +243,7 @@ def test_next_round_waits_while_a_site_may_still_run_an_instance(
     other.update(state=Part.State.COMMITTED, observed_generation=1)
     step_parts(deployment)
     assert there.told[-1] == "allocate"
-    other.update(state=Part.State.REFUSED, problem={"detail": "no room"})
+    other.update(problem={"detail": "no room"})
     Allocation.objects.filter(name="two").update(status="failed", reason="refused")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     deployment_advance(deployment.pk)

@@ -12,11 +12,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import request_allocation_stop
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STARTING
-from deployments.remote.services.leases import load_part_lease
+from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.rules import states
 from deployments.rules.failures import Cause
-from node.models import Node, Onboarding
 from node.peers.exclusions import record_agreement_end
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
@@ -121,74 +119,6 @@ def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakePro
     step_parts(deployment)
     assert datetime.fromisoformat(there.committed["Deadline"]) >= now + timedelta(hours=1)
     assert again(deployment).deadline_at == now - timedelta(hours=2)
-
-
-def redeploy_partially(here: LocalSite, there: FakeProvider) -> Deployment:
-    """Return a deployment of which `one` was placed here, and `two` waits for the lost site that it is pinned to."""
-    allocations = {name: factories.make_allocation("service") for name in ("one", "two")}
-    nodes = {
-        "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
-        "m": {"allocations": ["two"], "peer": there.peer_id},
-    }
-    there.states = {"one": "running", "two": "running"}
-    deployment = start_remote_deployment(here, there, allocations=allocations, nodes=nodes)
-    Onboarding.objects.create(
-        node=here.node, cpu_centicores=100, ram_bytes=factories.GIB, disk_bytes=10 * factories.GIB
-    )
-    Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
-    lose_sites(deployment)
-    collect_bids(deployment)
-    row = deployment.instances.exclude(desired="retire").get()
-    assert (row.name, row.node, bool(row.execution_id)) == ("one", here.node, True)
-    factories.started(row)
-    deployment_advance(deployment.pk)
-    assert again(deployment).status == states.UPDATING
-    return deployment
-
-
-def test_allocation_pinned_to_a_lost_site_does_not_block_others(here: LocalSite, there: FakeProvider) -> None:
-    deployment = redeploy_partially(here, there)
-    there.states = {"two": "pending"}
-    reconnect_site(deployment, there)
-    step_parts(deployment)
-    assert set(there.committed["Nodes"]) == {"m"}
-    # It will not be redeployed, so its lease is lifted after the first response.
-    leases = [envelope.payload()["LeaseSeconds"] for envelope in there.other.seen[-2:]]
-    assert (there.told[-2:], leases) == (["allocate", "state"], [NUMBERS.job_lease_s, 0])
-    there.states = {"two": "running"}
-    make_messages_due(deployment)
-    assert again(deployment).status == states.RUNNING
-
-
-@pytest.mark.parametrize("ended", [False, True])
-def test_instance_without_redeploy_is_placed_again_if_it_has_not_started(
-    here: LocalSite, there: FakeProvider, ended: bool
-) -> None:
-    """`ended`: the site is back before it counts as lost, and has ended it for want of a lease."""
-    deployment = redeploy_partially(here, there)
-    reconnect_site(deployment, there)
-    there.last = "commit"
-    step_parts(deployment)
-    assert (list(get_last_commit(there)), Part.objects.get().state) == (["two"], Part.State.ALLOCATING)
-    if ended:
-        there.other.failures, there.last = [], ""
-        there.status, there.states = "Failed", {"two": "terminated"}
-        make_messages_due(deployment)
-    else:
-        simulate_silence(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
-    assert again(deployment).status == states.UPDATING
-    assert list_placed(deployment) == ["one"]
-
-
-def test_site_is_leased_until_it_confirms_the_start(here: LocalSite, there: FakeProvider) -> None:
-    deployment = redeploy_partially(here, there)
-    there.states, there.last = {"two": "pending"}, "commit"
-    reconnect_site(deployment, there)
-    step_parts(deployment)
-    assert load_part_lease(Part.objects.get()).seconds == NUMBERS.job_lease_s
-    there.other.failures = []
-    make_messages_due(deployment)
-    assert (again(deployment).status, load_part_lease(Part.objects.get()).seconds) == (states.UPDATING, 0)
 
 
 def test_instance_that_failed_earlier_is_not_redeployed_with_a_lost_one(

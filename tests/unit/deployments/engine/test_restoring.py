@@ -154,7 +154,7 @@ def test_abandoned_site_is_reported_once_while_the_rest_runs(here: LocalSite, th
     factories.started(Allocation.objects.get(name="two"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     gone = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
-    Part.objects.update(heard_at=gone, lost_at=gone)
+    Part.objects.update(heard_at=gone, lost_at=gone, problem={"parted": "it has ended the agreement"})
     deployment_advance(deployment.pk)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert deployment.events.filter(text__contains="has been silent since").count() == 1
+    assert deployment.events.filter(text__contains="it has ended the agreement").count() == 1

@@ -40,16 +40,12 @@ from workers.remote import logs
 from workers.tasks import monitor
 
 __all__ = ["machine"]
-pytestmark = [
-    pytest.mark.usefixtures("machine"),
-    pytest.mark.slow,
-    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 DIGEST = "c" * 64
 
 
 @pytest.fixture(autouse=True)
-def limit(there):
+def limit(machine, there):
     there.terms = {"offline_limit_s": 7 * DAY}
 
 

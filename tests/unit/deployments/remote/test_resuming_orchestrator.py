@@ -46,18 +46,14 @@ from tests.support.reports import report_prepared
 from workers.tasks import streams
 
 __all__ = ["machine"]
-pytestmark = [
-    pytest.mark.usefixtures("machine"),
-    pytest.mark.slow,
-    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 FIRST, SECOND = "c" * 64, "d" * 64
 EVICTED = {"status": "terminated", "wanted": False, "given_back": "taken back", "paused": True}
 EVICTED |= {"interruption": "evicted", "execution_id": "first"}
 
 
 @pytest.fixture(autouse=True)
-def lender(there, monkeypatch):
+def lender(machine, there, monkeypatch):
     """Let the played site report the facts that a test puts into `there.facts`."""
     there.terms, there.facts = {"offline_limit_s": 7 * DAY}, {"execution_id": "first"}
     usual = there.instance

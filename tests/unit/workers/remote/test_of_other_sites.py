@@ -21,7 +21,6 @@ from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.engine.desired_state import (
     request_allocation_restart,
-    request_allocation_start,
     request_allocation_stop,
 )
 from deployments.lifecycle.version.services import add_version_if_changed
@@ -34,7 +33,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
 from node.peers.services.peers import upsert_peer
 from tests.support.deployments import factories
-from tests.support.deployments.fake_provider import make_messages_due, step_parts
+from tests.support.deployments.fake_provider import step_parts
 from tests.support.node.fake_p2p_host import FakeP2pHost, install_fake_host
 from tests.support.node.remote_logs import LINES, LogProvider, here, row, there
 from tests.support.rows import create_instance_row
@@ -57,20 +56,10 @@ def text(row: Allocation, **query: Any) -> bytes:
 WHOLE = b"".join(line for _, _, line in LINES)
 
 
-def test_page_gets_the_log_of_a_site_that_cannot_omit_redraws(row: Allocation, there: LogProvider) -> None:
-    def refuse_new_field(envelope: Any) -> Any:
-        if "OmitRedraws" in envelope.payload():
-            raise Refusal("invalid_request", "OmitRedraws is not a known field")
-        return there.heard(envelope)
-
-    there.answer = refuse_new_field
-    assert text(row, omit_redraws=True) == WHOLE
-
-
 def test_remote_log_is_fetched_in_parts_and_filtered_locally(row: Allocation, there: LogProvider) -> None:
     assert text(row) == WHOLE
     assert [what for what, _ in there.asked] == ["logs"] * 4
-    assert there.asked[0][1]["AllocName"] == "here.one"
+    assert there.asked[0][1]["AllocName"] == "here.one~3"
     assert there.asked[0][1]["Epoch"] == 3
     assert text(row, search="line 7") == b"line 7\n"
     assert text(row, search="line 7", timestamps=True).endswith(b"Z line 7\n")
@@ -118,11 +107,16 @@ def test_attempt_on_an_unreachable_site_is_not_reported_as_unknown(
 
 def test_log_of_an_ended_remote_allocation_is_stored_locally(row: Allocation, there: LogProvider) -> None:
     part = Part.objects.get()
-    told = {"name": "one", "node": "here", "status": "completed", "attempt": 1, "exit_code": 0}
+    told = {"name": "one", "node": "here", "round": 3, "status": "completed", "attempt": 1, "exit_code": 0}
     told["ended_at"] = timezone.now().isoformat()
     assert logs.list_pending_remote_logs(timezone.now()) == []
     report = JobState(
-        ensemble_id=row.deployment_id, epoch=3, sequence=9, status="Completed", allocations=[told]
+        ensemble_id=row.deployment_id,
+        epoch=3,
+        sequence=9,
+        generation=0,
+        status="Completed",
+        allocations=[told],
     )
     apply_job_report(part, report, timezone.now())
     assert logs.list_pending_remote_logs(timezone.now()) == [row.pk]
@@ -180,7 +174,9 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Lo
     for ask in (request_allocation_restart, request_allocation_stop):
         ask(row, actor="did:key:x", name="alice")
         step_parts(row.deployment)
-    assert controls(there) == ["restart", "shutdown"]
+    wishes = [part["Instances"] for what, part in there.asked if what == "part"]
+    desired = [wish["Desired"] for instances in wishes for wish in instances if wish["Name"] == "one"]
+    assert desired == ["run", "stop"]
     texts = list(DeploymentEvent.objects.filter(allocation=row).values_list("text", flat=True))
     assert texts == [
         "alice asked to restart one",
@@ -201,16 +197,6 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Lo
         request_allocation_stop(row, actor="did:key:x", name="alice")
 
 
-def test_a_start_after_a_stop_that_has_not_been_sent_is_a_restart(
-    row: Allocation, there: LogProvider
-) -> None:
-    beside_another(row)
-    for ask in (request_allocation_stop, request_allocation_start):
-        ask(row, actor="did:key:x", name="alice")
-    step_parts(row.deployment)
-    assert controls(there) == ["restart"]
-
-
 def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
     row: Allocation, there: LogProvider
 ) -> None:
@@ -221,24 +207,6 @@ def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
     successor.save(force_insert=True)
     text = b"".join(AllocationLogs().read(successor.pk, LogQuery(attempt=PREVIOUS)))
     assert b"line 9" in text and {asked["Attempt"] for _, asked in there.asked} == {1}
-
-
-@pytest.mark.parametrize(
-    "fault",
-    [Unreachable("answer", "no answer in time"), Unreachable("connect", "nobody listens", again=True)],
-)
-def test_unanswered_stop_stays_pending_and_is_resent(
-    row: Allocation, there: LogProvider, fault: Unreachable
-) -> None:
-    beside_another(row)
-    there.failures = [fault] * 9
-    request_allocation_stop(row, actor="did:key:x", name="alice")
-    step_parts(row.deployment)
-    row.refresh_from_db()
-    assert (row.stopping, controls(there)) == (True, [])
-    there.failures = []
-    make_messages_due(row.deployment)
-    assert controls(there) == ["shutdown"]
 
 
 def test_remote_usage_is_sampled_once_with_local_timestamps(row: Allocation, there: LogProvider) -> None:

@@ -44,6 +44,7 @@ def test_owner_reads_which_feature_a_site_lacks(here: LocalSite, there: FakeProv
                 nonce=asked["Nonce"],
                 peer=there.peer_id,
                 did=there.other.did,
+                location={},
                 reasons=[
                     build_reason_line(reason, subject="n", peer="there")
                     for reason in explain_missing_allowances(needed, ())
