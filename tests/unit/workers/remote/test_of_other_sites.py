@@ -165,10 +165,6 @@ def beside_another(row: Allocation) -> None:
     )
 
 
-def controls(there: LogProvider) -> list[str]:
-    return [what for what, _ in there.asked if what != "state"]
-
-
 def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: LogProvider) -> None:
     beside_another(row)
     for ask in (request_allocation_restart, request_allocation_stop):
