@@ -108,7 +108,15 @@ def select_usable_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
 
 
 def _wait_for_p2p_host() -> None:
-    while _was_requested_recently() and not is_p2p_host_up():
+    """Wait for a host that was asked for a moment ago; raise Unreachable if it takes too long."""
+    if not _was_requested_recently():
+        return
+    while not is_p2p_host_up():
+        if not _was_requested_recently():
+            text = (
+                f"libp2p is still being installed or started here; try again soon, or see {DMS} site status"
+            )
+            raise Unreachable("connect", text, again=True)
         sleep_unless_stopping(POLL_S)
 
 

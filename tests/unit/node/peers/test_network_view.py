@@ -101,6 +101,14 @@ def test_addresses_of_an_earlier_host_are_published_only_if_it_is_needed(supervi
     assert host.list_own_multiaddrs() == [LOOPBACK]
 
 
+@pytest.mark.usefixtures("supervised_home")
+def test_slow_start_of_the_host_is_reported_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = iter([True, False])
+    monkeypatch.setattr(host, "_was_requested_recently", lambda: next(answers))
+    with pytest.raises(Unreachable, match="still being installed or started"):
+        host.start_p2p_host()
+
+
 def test_libp2p_host_that_just_stopped_is_not_a_server_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DMS_P2P", raising=False)
     monkeypatch.setattr(OUTSIDE, "network", Gone())
