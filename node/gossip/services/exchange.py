@@ -12,7 +12,7 @@ from pydantic import ValidationError
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
-from node.gossip.messages import GOSSIP, GossipRequest, GossipResponse
+from node.gossip.messages import GOSSIP, GOSSIP_TASK, GossipRequest, GossipResponse
 from node.gossip.rules.records import SignedRecord, SiteRecord
 from node.gossip.rules.rounds import choose_newer_records, choose_partners
 from node.gossip.services.records import (
@@ -27,6 +27,7 @@ from node.peers.rules.membership import Membership
 from node.peers.selectors.pools import load_own_memberships
 from node.peers.services import pools
 from node.peers.services.sending import PeerRequest, ask_many
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)
 _RANDOM: Final = SystemRandom()
@@ -35,7 +36,7 @@ _RANDOM: Final = SystemRandom()
 def run_gossip_round() -> None:
     """Exchange records with a few members of each shared pool, and with a few of the other known sites."""
     pools.remove_former_members()
-    peers = Peer.objects.filter(blocked_at=None)
+    peers, member_count = Peer.objects.filter(blocked_at=None), PoolMember.objects.count()
     exchanges: dict[PeerRequest, tuple[Peer, Membership | None]] = {}
     for own in load_own_memberships().values():
         # A site that has just joined has no records yet, and knows only its inviter.
@@ -48,6 +49,9 @@ def run_gossip_round() -> None:
             _store_response(peer, own_membership, outcome.payload)
         elif is_agreement_end(outcome):
             pools.end_memberships_with(peer.did)
+    if PoolMember.objects.count() > member_count:
+        # The new members may not know this one yet. The hellos to them go first, and open the connections.
+        enqueue_on_commit(GOSSIP_TASK, queue=NETWORK_QUEUE, after_s=1.0)
 
 
 def _plan_exchanges(
