@@ -27,7 +27,13 @@ from node.pages.requests import flash_refusals, flash_success, invoke_as_user
 from node.pages.rules.formats import format_count
 from node.peers.rules import consent
 from node.peers.rules.endpoint import ConnectionMode
-from node.peers.rules.invitations import BASE_CAPABILITIES, CAPABILITY_DESCRIPTIONS, POOL, SHARED_POOL_TEXT
+from node.peers.rules.invitations import (
+    BASE_CAPABILITIES,
+    CAPABILITY_DESCRIPTIONS,
+    POOL,
+    SHARED_POOL_TEXT,
+    describe_remaining_membership,
+)
 from node.peers.selectors import topology
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.messages import ROWS, build_outgoing_listing
@@ -180,9 +186,12 @@ def peer_join(request: HttpRequest) -> HttpResponse:
 @require_POST
 def peer_end(request: HttpRequest) -> HttpResponse:
     """End the agreement with a site."""
-    return _invoke_and_show_list(
-        request, END, {"DID": request.POST.get("did", "")}, "The site's tokens are revoked."
-    )
+    with flash_refusals(request):
+        ended = invoke_as_user(request, END, {"DID": request.POST.get("did", "")})
+        messages.success(request, "The site's tokens are revoked.")
+        if inviter := ended.get("InvitedBy"):
+            messages.info(request, f"{describe_remaining_membership(inviter)}.")
+    return redirect("peers")
 
 
 @login_required

@@ -17,7 +17,7 @@ from dmsweb.cli.node.connection import connect_option, settle_consent
 from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import get_state_label
-from node.peers.rules.invitations import SHARED_POOL_TEXT
+from node.peers.rules.invitations import SHARED_POOL_TEXT, describe_remaining_membership
 
 peers = create_command_group(
     "peers",
@@ -164,9 +164,7 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
     out.log("the site stays out until it is invited again; its work here is stopped")
     if inviter := answer.get("InvitedBy"):
-        out.log(
-            f"the other members of the shared pool may still accept it; {inviter} has invited it, and can remove it"
-        )
+        out.log(f"{describe_remaining_membership(inviter)}.")
 
 
 @cli_command("invite", help="Create a link with which another site joins this one.")

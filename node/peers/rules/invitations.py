@@ -82,6 +82,11 @@ def describe_site_capability(path: str) -> str:
     return CAPABILITY_DESCRIPTIONS.get(path, f"call {path} and everything below it")
 
 
+def describe_remaining_membership(inviter_name: str) -> str:
+    """Return what an owner must know after ending a member of a shared pool that another site has invited."""
+    return f"The rest of the shared pool may still accept the site. {inviter_name} has invited it, and can remove it"
+
+
 def validate_invitation_paths(paths: Iterable[str], field: str = "") -> tuple[str, ...]:
     """Return `paths` and the capabilities that every invitation gives, each once; Refusal for what none may give.
 

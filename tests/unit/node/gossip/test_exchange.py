@@ -249,6 +249,14 @@ class TestMember:
         pool.gossip()
         assert not get_site_context().parted
 
+    def test_new_address_of_a_member_arrives_through_another(self, here):
+        pool = join_pool(here)
+        other, token = pool.add_member("other")
+        pool.gossip()
+        pool.records.append(sign_site_record(other, token, addresses=[MOVED], name="renamed"))
+        pool.gossip()
+        assert Peer.objects.values_list("name", "addresses").get(did=other.did) == ("renamed", [MOVED])
+
     def test_ordinary_partner_of_the_founder_is_no_member(self, here):
         pool, stranger = join_pool(here), FakeSite()
         token = pool.founder.token(stranger.did, *MEMBER_CAPABILITIES, topics=TOPICS)
