@@ -23,6 +23,7 @@ from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
 IMAGE = "dms.local/base:1"
+POOLED = ["/public", "/dms/deployment"]
 
 
 def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
@@ -97,7 +98,7 @@ def test_site_of_release_0_5_is_refused_until_its_upgrade() -> None:
         for owner, lender in ((current, older), (older, current)):
             code, output = run_on(owner, lender, IMAGE, "true")
             assert code and advice in output, output
-            link = lender.json("machines", "invite", "--pool")["Link"]
+            link = lender.ask("/dms/node/peers/invite", Can=POOLED, Want=POOLED)["Link"]
             joined = owner.cli("machines", "join", link, "--yes", check=False)
             assert advice in joined.stdout + joined.stderr
 

@@ -120,7 +120,7 @@ def test_stalled_orchestrator_does_not_mark_providers_as_silent() -> None:
 def test_slow_site_is_lost_only_after_its_longer_lease_expires() -> None:
     slack = compute_lease_slack(timedelta(seconds=10))
     assert slack > compute_lease_slack(timedelta(seconds=1)) == timedelta()
-    lease = PartLease([LeasedInstance(redeploys=False, wanted=True)], False, NOW, NUMBERS.job_lease_s, slack)
+    lease = PartLease([LeasedInstance(redeploys=False, wanted=True)], NOW, NUMBERS.job_lease_s, slack)
     last_given = max(n for n in range(999) if lease.compute_poll_lease_s(NOW + timedelta(seconds=n)))
     over_s = last_given + NUMBERS.part_ask_timeout_s + lease.seconds + NUMBERS.lapse_stop_grace_s
     assert lease.seconds == 150 and over_s < compute_lost_timeout(starts=True, slack=slack).total_seconds()
