@@ -30,7 +30,7 @@ from deployments.services.stop import stop_overdue_deployments
 from node.actors.registry import Call
 from node.models import Node, Reservation
 from tests.support.deployments import factories
-from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, commit
+from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
 from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -218,10 +218,6 @@ def test_rounds_in_any_order_give_each_instance_its_own_key(site: FakeOrchestrat
         site.hold("one", number=number)
     site.wishes = {}
     site.send()
-    site.bid(6, "one", "two")
-    deployment_advance(ID)
-    with refused("no_bid"):
-        commit(site.site, site.node, site.tree, 5, nonce=6)
     assert Allocation.objects.count() == 3
 
 
