@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.support.multisite.deployments import deploy, shut_down, write_ensemble
@@ -43,6 +44,13 @@ def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
         check=False,
     )
     return result.returncode, result.stdout + result.stderr
+
+
+def join_site(site: BedSite, link: str) -> str:
+    """Return the response to a join. Today's `machines join` needs a site of today's release."""
+    headers = {"Authorization": f"Bearer {site.token}"}
+    url = f"{site.url}/api/v1/dms/node/peers/join"
+    return httpx.post(url, json={"Link": link}, headers=headers, timeout=60, trust_env=False).text
 
 
 class TestRelease06:
@@ -99,8 +107,7 @@ def test_site_of_release_0_5_is_refused_until_its_upgrade() -> None:
             code, output = run_on(owner, lender, IMAGE, "true")
             assert code and advice in output, output
             link = lender.ask("/dms/node/peers/invite", Can=POOLED, Want=POOLED)["Link"]
-            joined = owner.cli("machines", "join", link, "--yes", check=False)
-            assert advice in joined.stdout + joined.stderr
+            assert advice in join_site(owner, link)
 
         bed.upgrade(older)
 
