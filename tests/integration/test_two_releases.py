@@ -6,9 +6,9 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
 import pytest
 
+from capabilities.rules.refusal import Refusal
 from tests.support.multisite.deployments import deploy, shut_down, write_ensemble
 from tests.support.multisite.services import list_containers
 from tests.support.multisite.updates import (
@@ -47,10 +47,11 @@ def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
 
 
 def join_site(site: BedSite, link: str) -> str:
-    """Return the response to a join. Today's `machines join` needs a site of today's release."""
-    headers = {"Authorization": f"Bearer {site.token}"}
-    url = f"{site.url}/api/v1/dms/node/peers/join"
-    return httpx.post(url, json={"Link": link}, headers=headers, timeout=60, trust_env=False).text
+    """Return the warnings or the refusal of a join. Today's `machines join` needs a site of today's release."""
+    try:
+        return str(site.ask("/dms/node/peers/join", Link=link)["Warnings"])
+    except Refusal as refusal:
+        return refusal.detail
 
 
 class TestRelease06:

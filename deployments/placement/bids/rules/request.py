@@ -66,8 +66,8 @@ MOUNT_OPTIONS = "mount_options"
 DATASETS, FETCH_IMAGE, EGRESS_INTERNET = "datasets", "fetch_image", "egress_internet"
 GPU_MINIMUMS = "gpu_minimums"
 CHECKPOINT = "checkpoint"
-# What a site would silently ignore if its release did not have it. A bid request names the features that it needs as
-# allowances. No owner can allow an unknown one, so such a site declines.
+# A release without one of these features would silently ignore it. So a bid request names those that it needs as
+# allowances. No owner can allow an unknown one, and such a site declines.
 FEATURES: Final = WORKLOAD_FEATURES | {
     *(
         PORT_ADDRESS,

@@ -182,7 +182,7 @@ def test_restart_and_stop_are_sent_to_the_remote_site(row: Allocation, there: Lo
         request_allocation_stop(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
     assert row.stopping
-    Allocation.objects.filter(pk=row.pk).update(desired="run", status="completed")
+    Allocation.objects.filter(pk=row.pk).update(desired="run", desired_attempt=0, status="completed")
     with pytest.raises(Refusal, match="is completed"):
         request_allocation_stop(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
