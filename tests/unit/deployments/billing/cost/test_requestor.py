@@ -104,7 +104,7 @@ def test_reported_instance_that_was_never_placed_costs_nothing(machine, here, th
     assert not Charge.objects.exists()
 
 
-def test_lost_site_is_metered_until_given_up_and_corrected_by_its_report(machine, here, there):
+def test_silence_of_a_lost_site_is_not_metered_until_it_reports(machine, here, there):
     deployment, begin = (
         start_remote_deployment(here, there, spec={"failure_recovery": "redeploy"}),
         to_epoch_second(timezone.now()),
@@ -112,7 +112,7 @@ def test_lost_site_is_metered_until_given_up_and_corrected_by_its_report(machine
     machine.passes(100)
     simulate_silence(timedelta(seconds=100))
     machine.passes(HOUR)
-    assert read_meter()[0] == 100
+    assert read_meter()[0] == 0
     tells(there, deployment, (begin, begin + 23))
     assert read_meter()[0] == 23
 
