@@ -184,7 +184,7 @@ def updating_with_a_refused_start(old: Earlier) -> Iterator[None]:
     assert deployment_advance(old.key) == "Updating"
     assert (get_due_message(old.key), read_columns(old.key, "desired")) == (
         "part",
-        {"a": "run", "b": "run"},
+        {"a": "run", "b": "retire"},
     )
 
 
