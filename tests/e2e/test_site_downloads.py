@@ -67,6 +67,10 @@ def test_files_travel_and_a_published_volume_does_not_travel_back(sites, tmp_pat
     assert (tmp_path / "out").read_bytes() == CONTENT[1:]
     assert count_downloads(sites) == [1, 1]
 
-    site.cli("volumes", "publish", "made", "--lent-machines", "--wait")
+    publish = ("volumes", "publish", "made", "--lent-machines", "--wait")
+    if site.environment["DMS_P2P"] == "on":  # reading a lender's volume needs a stream
+        assert "machines connection anywhere" in site.cli(*publish, check=False).stderr
+        return
+    site.cli(*publish)
     assert hashlib.md5(CONTENT[1:]).hexdigest() in run("md5sum /data/model", "--dataset", "made:/data")
     assert count_downloads(sites) == [1, 1]
