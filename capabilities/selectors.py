@@ -128,6 +128,11 @@ def list_visible_audit_entries(identity: Identity, root: bool) -> QuerySet[Audit
     return rows if root else rows.filter(actor=identity.did)
 
 
+def list_scoped_anchor_keys(context_name: str, *scopes: AnchorScope) -> set[str]:
+    """Return the keys of a context's anchors that have one of the scopes."""
+    return set(Anchor.objects.filter(context=context_name, scope__in=scopes).values_list("key", flat=True))
+
+
 def parse_anchor_rows(rows: QuerySet[Anchor]) -> Anchors:
     """Return the anchors that the rows hold."""
     lists: dict[str, list[tokens.Token]] = {Anchor.Kind.REQUIRE: [], Anchor.Kind.PROVIDE: []}

@@ -211,7 +211,9 @@ def add_anchors(
         updated = current.with_added(
             roots, require, provide, revoke, time.time_ns(), KNOWN_CHAINS, site_revocations
         )
-        _save_anchors(name, current, updated, by, scope)
+        # An expired membership stays: without it, the site would have left its pool, and stop the members' work.
+        pool_keys = selectors.list_scoped_anchor_keys(name, AnchorScope.POOL)
+        _save_anchors(name, current.without_keys(pool_keys), updated, by, scope)
     return updated
 
 
@@ -250,6 +252,10 @@ def context_save(name: str) -> Path:
     """
     name = resolve_context_name(name)
     did, anchors = load_valid_anchors(name)
+    # The format has no scopes, so the anchors of agreements would come back as anchors that reach every delegate.
+    anchors = anchors.without_keys(
+        selectors.list_scoped_anchor_keys(name, AnchorScope.PAIR, AnchorScope.POOL)
+    )
     path: Path = settings.DMS_HOME.path("cap", f"{name}.cap")
     if path.exists():
         os.link(path, path.with_name(f"{path.name}.{int(time.time())}.{secrets.token_hex(8)}"))

@@ -971,7 +971,7 @@ class Pages(Protocol):
     @overload
     def __call__(self, path: str, **params: object) -> list[Any]: ...
 
-AcceptResponse = TypedDict("AcceptResponse", {"Record": RecordDocument, "Token": TokenListDocument, "Membership": Any})
+AcceptResponse = TypedDict("AcceptResponse", {"Record": RecordDocument, "Token": TokenListDocument, "Membership": NotRequired[TokenDocument]})
 AccountEntry = TypedDict("AccountEntry", {"Name": str, "DID": str, "Role": str, "RoleLapse": str, "Admin": bool, "Active": bool, "MachineUser": str})
 AccountsInviteResponse = TypedDict("AccountsInviteResponse", {"ID": int, "Name": str, "Role": str, "Team": str, "By": str, "ExpiresAt": str, "Link": str})
 Act = TypedDict("Act", {"deed": str, "timestamp": str, "initiated_by": str, "reference": NotRequired[str], "signature": str})

@@ -58,6 +58,7 @@ from node.logger.rules.spans import carried
 from node.models import Node
 from node.peers.exclusions import refuse_blocked_sender, refuse_ended_sender
 from node.peers.selectors.names import derive_peer_identity_name
+from node.peers.selectors.pools import list_common_pools
 from node.selectors import get_site_node
 from node.status.counters import INVOCATIONS
 
@@ -130,6 +131,7 @@ class Actor:
             expires_ns=draft.expires_ns,
             invoke=[behavior],
             delegate=[draft.reply_to] if reply else [],
+            target_pools=list_common_pools(to.did),
         )
         return replace(draft, capabilities=tokens).sign(self._key)
 
@@ -142,6 +144,7 @@ class Actor:
             expires_ns=draft.expires_ns,
             capabilities=[draft.behavior],
             target_did=target_did,
+            target_pools=list_common_pools(target_did),
         )
         return replace(draft, capabilities=tokens).sign(self._key)
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-from pydantic import Field, JsonValue
+from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.token.rules.token_format import TokenDocument
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 from node.gossip.rules.records import SignedRecord
 
 GOSSIP: Final = "/public/gossip"
@@ -27,7 +29,7 @@ class GossipResponse(Message):
     """The receiver's own record, and the newer records of the other members."""
 
     records: list[SignedRecord] = Field(alias="Records", max_length=NUMBERS.gossip_records_max + 1)
-    membership: JsonValue = Field(
+    membership: Shaped[TokenDocument] | None = Field(
         None,
         alias="Membership",
         description="The sender's current token for the pool, if the receiver has invited it.",

@@ -24,7 +24,7 @@ class Migration(migrations.Migration):
         migrations.AlterField(
             model_name='peer',
             name='via',
-            field=models.CharField(choices=[('invited', 'Invited'), ('joined', 'Joined'), ('pool', 'Pool'), ('hello', 'Hello')], help_text="How the sites met: this site invited the other, joined by the other's invitation, learned of it in a shared pool, or received a hello message.", max_length=8, verbose_name='known through'),
+            field=models.CharField(choices=[('invited', 'Invited'), ('joined', 'Joined'), ('pool', 'Pool'), ('hello', 'Hello')], help_text="How the sites met: this site invited the other, joined by the other's invitation, shares a pool with the other, or received a hello message.", max_length=8, verbose_name='known through'),
         ),
         migrations.CreateModel(
             name='PoolMember',

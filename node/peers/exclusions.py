@@ -117,9 +117,16 @@ def is_agreement_end(refusal: Refusal) -> bool:
     )
 
 
+def clear_pool_removal(did: str) -> None:
+    """Allow work with a former member of a shared pool again, which has new rights here."""
+    Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.REMOVED, key=did).delete()
+
+
 def clear_agreement_end(did: str) -> None:
     """Stop refusing a site, after both sides have made a new agreement."""
-    Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ENDED, key=did).delete()
+    Anchor.objects.filter(
+        context=CONTEXT, kind__in=(Anchor.Kind.ENDED, Anchor.Kind.REMOVED), key=did
+    ).delete()
 
 
 def refuse_ended_sender(envelope: Envelope, ended: frozenset[str]) -> None:

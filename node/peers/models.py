@@ -93,8 +93,8 @@ class Peer(Recorded):
         max_length=8,
         choices=Via.choices,
         help_text=(
-            "How the sites met: this site invited the other, joined by the other's invitation, learned of it in "
-            "a shared pool, or received a hello message."
+            "How the sites met: this site invited the other, joined by the other's invitation, shares a pool "
+            "with the other, or received a hello message."
         ),
     )
     since = models.DateTimeField(

@@ -11,11 +11,9 @@ from tests.support.multisite.deployments import (
     ask_site,
     deploy,
     get_peer_id,
-    get_placement,
     get_status,
     make_ensemble,
     plan_deployment,
-    shut_down,
     write_ensemble,
 )
 from tests.support.multisite.ended_sites import check_capability, check_end_and_new_invitation, join_sites
@@ -28,8 +26,8 @@ def test_removed_site_stays_out_although_a_third_site_knows_both(idle: Bed, tmp_
     check_end_and_new_invitation(one, three, two, tmp_path)
 
 
-def test_sites_that_met_through_a_common_one_work_for_each_other(idle: Bed, tmp_path: Path) -> None:
-    """What two and three gave each other is revoked; what the first gave each of them counts at the other."""
+def test_sites_that_only_share_a_partner_do_not_work_for_each_other(idle: Bed, tmp_path: Path) -> None:
+    """What two and three gave each other is revoked; what the first gave each of them does not count at the other."""
     _, two, three = idle.sites
     pinned = write_ensemble(tmp_path, make_ensemble(a={"peer": get_peer_id(three)}))
 
@@ -43,14 +41,13 @@ def test_sites_that_met_through_a_common_one_work_for_each_other(idle: Bed, tmp_
     try:
         revoked = "/dms/cap/list"
         wait_for(lambda: three.did in json.dumps(ask_site(two, revoked)["Revoke"]), what="the news at site2")
-        key = deploy(two, pinned)["id"]
-        assert get_placement(two, key) == {"a": get_peer_id(three)}
-        shut_down(two, key)
+        assert not plan_deployment(two, pinned)["placeable"]
+        assert check_capability(three, two, "/dms/deployment/part") == 1
     finally:
         join_sites(two, three)
 
 
-def test_revocation_reports_access_that_remains_through_a_third_site(idle: Bed, tmp_path: Path) -> None:
+def test_revocation_reports_the_access_that_remains_to_running_work(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     pinned = write_ensemble(tmp_path, make_ensemble(a={"peer": get_peer_id(one)}))
     job = deploy(two, pinned)["id"]
@@ -58,14 +55,12 @@ def test_revocation_reports_access_that_remains_through_a_third_site(idle: Bed, 
         for token in one.json("cap", "list")["items"]:
             if token["subject"] == two.did and "/dms/deployment" in token["capabilities"]:
                 said = one.cli("cap", "revoke", str(token["id"])).stdout
-        assert check_capability(one, two, "/dms/deployment/part") == 0
-        assert plan_deployment(two, pinned)["placeable"]
-        assert "which counts here" in said
-        assert "keeps its access to it" in said
-        (command,) = set(re.findall(r"to close: \./dms (.*)", said))
-        one.cli(*command.split())
         assert check_capability(one, two, "/dms/deployment/part") == 1
         assert not plan_deployment(two, pinned)["placeable"]
+        assert "keeps its access to it" in said
+        (command,) = set(re.findall(r"to close: \./dms (.*)", said))
+        assert get_status(one, job) == "Running"
+        one.cli(*command.split())
         wait_for(lambda: get_status(one, job) == "Failed", what="the end of its job", timeout_s=60)
         wait_for(lambda: get_status(two, job) == "Failed", what="that its orchestrator knows", timeout_s=120)
     finally:

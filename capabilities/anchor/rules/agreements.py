@@ -6,11 +6,11 @@ could lend this machine to strangers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from capabilities.token.rules.chains import anchor_accepts_token, covered
+from capabilities.token.rules.chains import anchor_accepts_token
 from capabilities.token.rules.token_format import Token
 
 
@@ -51,23 +51,24 @@ class Agreements:
         return is_partner_or_guest or self.get_scope(anchor) is not AnchorScope.PAIR
 
     def select_shown_anchors(
-        self, provide: Iterable[Token], target_did: str, paths: tuple[str, ...]
+        self, provide: Iterable[Token], target_did: str, target_pools: Container[str]
     ) -> list[Token]:
-        """Return the provide anchors that a message for `paths` may show to a site, or to everybody without one.
+        """Return the provide anchors that a message may show to a site, which is a member of `target_pools`.
 
-        A token names its issuers, so it would tell the receiver with whom else this site pools.
+        A token names its issuers, so it would tell any other receiver with whom this site pools. Without a target, the
+        message goes to a topic of libp2p, where members of each pool may listen.
         """
-        shown = [
-            anchor
-            for anchor in provide
-            if self.get_scope(anchor) is not AnchorScope.PAIR or anchor.issuer == target_did
-        ]
-        if any(
-            anchor.chain is None and anchor.issuer == target_did and covered(anchor.capabilities, paths)
-            for anchor in shown
-        ):
-            return [anchor for anchor in shown if self.get_scope(anchor) is not AnchorScope.POOL]
-        return shown
+
+        def is_shown(anchor: Token) -> bool:
+            match self.get_scope(anchor):
+                case AnchorScope.PAIR:
+                    return anchor.issuer == target_did
+                case AnchorScope.POOL:
+                    *_, root = anchor.iter_chain()
+                    return not target_did or root.issuer in target_pools
+            return True
+
+        return [anchor for anchor in provide if is_shown(anchor)]
 
 
 NO_AGREEMENTS = Agreements()

@@ -90,6 +90,14 @@ class Anchors:
             {key: entry for key, entry in self.revoked.items() if key not in keys},
         )
 
+    def without_keys(self, keys: Container[str]) -> Anchors:
+        """Return these anchors without the require and provide tokens that have one of the keys."""
+        require, provide = (
+            tuple(token for token in tokens if token.key not in keys)
+            for tokens in (self.require, self.provide)
+        )
+        return Anchors(self.roots, require, provide, self.revoked)
+
     def without_expired(self, now_ns: int) -> Anchors:
         """Return these anchors without the tokens that have expired."""
         return Anchors(

@@ -7,7 +7,7 @@ that came with messages, by subject. The current time is always an argument.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from threading import Lock
 from typing import Any
@@ -234,8 +234,8 @@ class CapabilityContext(TokenIssuer):
     def _list_provide_anchors(self) -> tuple[Token, ...]:
         return self.anchors.provide
 
-    def _list_shown_anchors(self, target_did: str, paths: tuple[str, ...]) -> list[Token]:
-        return self.agreements.select_shown_anchors(self.anchors.provide, target_did, paths)
+    def _list_shown_anchors(self, target_did: str, target_pools: Container[str]) -> list[Token]:
+        return self.agreements.select_shown_anchors(self.anchors.provide, target_did, target_pools)
 
     def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
         with self._lock:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Literal
 
 from capabilities.config.numbers import NUMBERS
@@ -27,8 +27,8 @@ class TokenIssuer:
         """Return the context's provide anchors."""
         raise NotImplementedError
 
-    def _list_shown_anchors(self, target_did: str, paths: tuple[str, ...]) -> list[Token]:
-        """Return the provide anchors that a message for `paths` shows to a site, or to everybody without one."""
+    def _list_shown_anchors(self, target_did: str, target_pools: Container[str]) -> list[Token]:
+        """Return the provide anchors that a message shows to a site in these shared pools, or to a topic."""
         raise NotImplementedError
 
     def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
@@ -150,6 +150,7 @@ class TokenIssuer:
         expires_ns: int,
         invoke: Iterable[str],
         delegate: Iterable[str] = (),
+        target_pools: Container[str] = (),
     ) -> bytes:
         """Return the encoded tokens for a direct message.
 
@@ -167,7 +168,7 @@ class TokenIssuer:
         ]
         issued = self._issue_message_tokens(
             key,
-            (*target_tokens, *self._list_shown_anchors(target_did, invoke)),
+            (*target_tokens, *self._list_shown_anchors(target_did, target_pools)),
             "invoke",
             own_id,
             target_id,
@@ -197,6 +198,7 @@ class TokenIssuer:
         expires_ns: int,
         capabilities: Iterable[str],
         target_did: str = "",
+        target_pools: Container[str] = (),
     ) -> bytes:
         """Return the encoded tokens for a broadcast on `topic`. `target_did`: the only site that gets this copy."""
         capabilities = tuple(capabilities)
@@ -204,7 +206,7 @@ class TokenIssuer:
             raise TokenError("not_authorized", "no capabilities", check="provide")
         issued = self._issue_message_tokens(
             key,
-            self._list_shown_anchors(target_did, capabilities),
+            self._list_shown_anchors(target_did, target_pools),
             "broadcast",
             own_id,
             "",

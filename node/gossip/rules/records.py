@@ -22,7 +22,7 @@ class SignedRecord(BaseModel):
     """A site's record as JSON text, so that its signature also covers the fields of a later release."""
 
     text: str = Field(max_length=NUMBERS.site_record_max_length)
-    signature: str = Field(max_length=512, pattern="^([0-9a-f]{2})+$", description="In hex.")
+    signature: str = Field(max_length=512, description="In hex.")
 
 
 class _RecordContent(BaseModel):
@@ -69,6 +69,9 @@ class SiteRecord:
     @classmethod
     def parse(cls, signed: SignedRecord, *, now_ns: int) -> Self:
         """Return the record after verifying that its own site has signed it; Refusal says what is wrong with it."""
+        # PostgreSQL cannot store such a record, and other members would pass it on forever.
+        if "\\u0000" in signed.text:
+            raise Refusal("bad_site_record", "the record contains a NUL character")
         try:
             content = _RecordContent.model_validate_json(signed.text)
         except ValidationError as error:
@@ -78,11 +81,16 @@ class SiteRecord:
                 "bad_site_record", f"the record cannot be used: {place}: {problem['msg']}"
             ) from None
         address = AddressRecord.parse(content.address, now_ns=now_ns)
-        if not decode_did_key(address.did).verify(
-            _PREFIX + signed.text.encode(), bytes.fromhex(signed.signature)
-        ):
+        if not _has_valid_signature(signed, address.did):
             raise Refusal("bad_site_record", f"the record of {address.did} is not signed by that site")
         membership = None
         if content.membership is not None:
             membership = Membership.parse(content.membership, site_did=address.did, now_ns=now_ns)
         return cls(address, content.release, content.endpoint, membership)
+
+
+def _has_valid_signature(signed: SignedRecord, did: str) -> bool:
+    try:
+        return decode_did_key(did).verify(_PREFIX + signed.text.encode(), bytes.fromhex(signed.signature))
+    except ValueError:
+        return False

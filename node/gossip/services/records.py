@@ -18,6 +18,7 @@ from capabilities.selectors import get_site_context
 from node.gossip.rules.records import SignedRecord, SiteRecord
 from node.machine.services.hardware import record_node_event
 from node.models import Peer, PoolMember
+from node.peers.exclusions import clear_pool_removal
 from node.peers.rules.membership import Membership
 from node.peers.selectors.pools import load_own_memberships
 from node.peers.services import hello
@@ -82,6 +83,7 @@ def store_member_record(record: SiteRecord, signed: SignedRecord, membership: Me
         )
         if is_new:
             Peer.objects.filter(pk=peer.pk, via=Peer.Via.HELLO).update(via=Peer.Via.POOL)
+            clear_pool_removal(peer.did)
             record_node_event(get_site_node(), "peer", PoolMemberJoined(str(peer)), peer=peer.did)
             enqueue_on_commit(hello.GREET_BACK, peer.pk, queue=NETWORK_QUEUE)
 

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
 
-from pydantic import BaseModel, Field, JsonValue
+from pydantic import BaseModel, Field
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import not_found
 from capabilities.rules.times import DAY_S
-from capabilities.token.rules.token_format import TokenListDocument
+from capabilities.token.rules.token_format import TokenDocument, TokenListDocument
 from capabilities.token.rules.tokens import TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -163,7 +163,7 @@ class AcceptResponse(Message):
 
     record: Shaped[RecordDocument] = Field(alias="Record")
     token: Shaped[TokenListDocument] = Field(alias="Token")
-    membership: JsonValue = Field(
+    membership: Shaped[TokenDocument] | None = Field(
         None,
         alias="Membership",
         description="The token that makes the joining site a member of a shared pool.",

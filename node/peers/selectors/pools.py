@@ -9,6 +9,7 @@ from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
+from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer, PoolMember
 from node.peers.rules.membership import Membership
 from node.peers.selectors.names import derive_peer_identity_name
@@ -38,6 +39,32 @@ def list_fellow_members() -> list[PoolMember]:
         .select_related("peer")
         .defer("record", "peer__record")
     )
+
+
+def list_common_pools(site_did: str) -> set[str]:
+    """Return the DIDs of the pools that this site shares with another one."""
+    own_pools = set(load_own_memberships())
+    if not own_pools or not site_did:
+        return set()
+    pools = set(PoolMember.objects.filter(peer__did=site_did).values_list("pool", flat=True))
+    if not own_pools <= pools:
+        # A new member says hello with its token before its record arrives.
+        pools |= {Membership(token).pool_did for token in list_presented_tokens([site_did])[site_did]}
+    return own_pools & pools
+
+
+def list_private_partners() -> set[str]:
+    """Return the DIDs of the sites of which third sites must not learn: those with only an agreement of their own."""
+    context = get_site_context()
+    anchors = context.anchors.require
+    partners = {
+        anchor.subject for anchor in anchors if context.agreements.get_scope(anchor) is AnchorScope.PAIR
+    }
+    delegators = {
+        anchor.subject for anchor in anchors if context.agreements.get_scope(anchor) is AnchorScope.ANY
+    }
+    members = set(PoolMember.objects.values_list("peer__did", flat=True))
+    return (partners | context.ended) - delegators - members - context.roots
 
 
 def find_pool_to_extend() -> Membership | None:

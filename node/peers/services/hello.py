@@ -34,6 +34,7 @@ from node.peers.exclusions import is_agreement_end
 from node.peers.rules.addresses import AddressRecord, RecordDocument, estimate_clock_offset_ns
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.endpoint import EndpointAddress
+from node.peers.selectors.pools import list_private_partners
 from node.peers.services import outgoing, pools, sending
 from node.peers.services.endpoint import read_own_endpoint_address, store_peer_endpoint
 from node.peers.services.peers import (
@@ -284,6 +285,8 @@ def handle_incoming_hello(
             Peer.objects.filter(pk=peer.pk).update(greeted_at=timezone.now())
             enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE)
     tokens, cursor, more = list_revocations_since(max(0, since))
+    private_dids = list_private_partners() if tokens else set()
+    tokens = [token for token in tokens if outgoing.may_learn_of_revocation(invoker.did, token, private_dids)]
     return {
         "time": time.time_ns(),
         "version": get_release_version(),

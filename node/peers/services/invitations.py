@@ -230,7 +230,7 @@ def join_peer_site(call: Call, text: str) -> JoinResult:
             record_peer_seen(peer, address=used_address)
         record_node_event(call.node, "peer", JoinedSite(str(peer)), actor=call.invoker.did, peer=peer.did)
         if membership is not None:
-            pools.store_own_membership(membership)
+            pools.accept_own_membership(membership)
     try:
         hello.greet_peer(peer)
     except Refusal as refusal:
@@ -360,6 +360,7 @@ def terminate_agreement(call: Call, peer: Peer) -> int:
 
     The site is refused until it is invited again, even with tokens of third sites that would count here.
     """
+    pools.require_membership_unaffected(peer)
     with transaction.atomic():
         # The link of the site may still be valid, and would let it join again.
         Invitation.objects.filter(used_by=peer.did, ended_at=None).update(ended_at=call.now)

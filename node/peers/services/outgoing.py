@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from datetime import datetime, timedelta
 
 from django.db import transaction
@@ -19,6 +19,7 @@ from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.models import Outgoing, Peer
 from node.peers.rules.delivery import RefusedThere
+from node.peers.selectors.pools import list_private_partners
 from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
@@ -29,10 +30,11 @@ WAITING = Outgoing.State.WAITING
 
 
 def enqueue_revocations(tokens: Sequence[Token]) -> None:
-    """Queue revocations for every known site except their issuer, in the transaction that stores them."""
+    """Queue revocations for every known site that may learn of them, in the transaction that stores them."""
     peers = list(Peer.objects.values_list("pk", "did"))
     if not peers:
         return
+    private_dids = list_private_partners()
     latest = timezone.now() + timedelta(seconds=NUMBERS.outgoing_kept_s)
     Outgoing.objects.bulk_create(
         [
@@ -45,11 +47,16 @@ def enqueue_revocations(tokens: Sequence[Token]) -> None:
             )
             for token in tokens
             for pk, did in peers
-            if did != token.issuer
+            if did != token.issuer and may_learn_of_revocation(did, token, private_dids)
         ],
         ignore_conflicts=True,
     )
     enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
+
+
+def may_learn_of_revocation(site_did: str, revocation: Token, private_dids: Container[str]) -> bool:
+    """Say whether a site gets a revocation. A private partner tells its own peers, and stays unknown to ours."""
+    return revocation.issuer not in private_dids or site_did in (revocation.issuer, revocation.subject)
 
 
 def flush_outgoing(peer: Peer) -> None:

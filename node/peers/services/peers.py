@@ -14,12 +14,10 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.models import Anchor
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from capabilities.rules.statements import PlainText, Statement
-from capabilities.selectors import CONTEXT
 from capabilities.statement_columns import build_event_columns
 from node.actors.registry import Call
 from node.hosts.rules.lease import get_own_leader_term
@@ -28,7 +26,7 @@ from node.machine.services.hardware import record_node_event
 from node.models import Node, Peer, PeerEvent
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
-from node.peers.exclusions import clear_blocked_cache, require_agreement_not_ended
+from node.peers.exclusions import clear_blocked_cache, clear_pool_removal, require_agreement_not_ended
 from node.peers.rules.addresses import AddressRecord, describe_clock_offset, validate_peer_address
 from node.peers.rules.delivery import ResponseBytes
 from node.peers.rules.endpoint import EndpointAddress
@@ -128,8 +126,7 @@ def upsert_peer(record: AddressRecord, via: str) -> Peer:
                 hint=f"end the agreement with some of them: {DMS} machines peers end DID",
             )
         peer, _ = Peer.objects.get_or_create(did=record.did, defaults={"via": via})
-        # A former member of a shared pool has new rights here, or it would not become known.
-        Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.REMOVED, key=record.did).delete()
+        clear_pool_removal(record.did)
     values: dict[str, object] = {}
     if via != Peer.Via.HELLO:
         values["via"] = via

@@ -15,6 +15,7 @@ from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from capabilities.selectors import CONTEXT, get_site_context
@@ -27,7 +28,8 @@ from node.models import Peer, PoolMember
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
 from node.peers.selectors.agreements import find_agreement_expiry_ns
-from node.peers.selectors.pools import load_own_memberships
+from node.peers.selectors.names import derive_peer_identity_name
+from node.peers.selectors.pools import describe_pool, load_own_memberships
 from node.peers.services.endpoint import reload_endpoint
 from node.peers.services.peers import refresh_peer_pages
 from node.selectors import get_site_node
@@ -52,7 +54,9 @@ def admit_pool_member(site_did: str, pool_did: str) -> Membership:
 
 def renew_pool_member(own: Membership, site_did: str) -> Membership | None:
     """Return the membership of a site that this one has invited, extended to the end of their agreement."""
-    return _ensure_membership(own, site_did) if _list_issued_memberships(site_did, own.pool_did) else None
+    with transaction.atomic():
+        is_invitee = find_agreement_expiry_ns(site_did) and _list_issued_memberships(site_did, own.pool_did)
+        return _ensure_membership(own, site_did) if is_invitee else None
 
 
 def _ensure_own_pool() -> Membership:
@@ -73,6 +77,8 @@ def _ensure_own_pool() -> Membership:
 def _ensure_membership(own: Membership, site_did: str) -> Membership:
     expires_ns = min(own.token.expires_ns, find_agreement_expiry_ns(site_did))
     context, now_ns = get_site_context(), time.time_ns()
+    if expires_ns <= now_ns:
+        raise Refusal("invitation_ended", f"the agreement with {site_did} has ended", status=410)
     for _, issued in _list_issued_memberships(site_did, own.pool_did):
         if issued.token.expires_ns >= expires_ns and context.find_token_error(issued.token, now_ns) is None:
             return issued
@@ -94,6 +100,16 @@ def _list_issued_memberships(site_did: str, pool_did: str) -> list[tuple[TokenRo
     )
     issued = [(row, Membership(Token.parse(row.document))) for row in rows]
     return [(row, membership) for row, membership in issued if membership.pool_did == pool_did]
+
+
+def accept_own_membership(offered: Membership) -> None:
+    """Store the membership from a link, unless another site has already made this one a member of that pool.
+
+    The sites that this one has invited rest on the earlier membership, and a founder's cannot be replaced at all.
+    """
+    held = load_own_memberships().get(offered.pool_did)
+    if held is None or held.inviter_did == offered.inviter_did:
+        store_own_membership(offered)
 
 
 def store_own_membership(own: Membership) -> None:
@@ -144,6 +160,19 @@ def _delete_pool_anchors(pool_did: str) -> None:
     Anchor.objects.filter(pk__in=[pk for pk, did in _map_pool_anchors().items() if did == pool_did]).delete()
 
 
+def require_membership_unaffected(peer: Peer) -> None:
+    """Refuse to end a mere fellow member on whose invitation this site's own membership rests."""
+    for own in load_own_memberships().values():
+        if peer.via == Peer.Via.POOL and peer.did in own.token.issuers:
+            raise Refusal(
+                "membership_rests_on_site",
+                f"this site is in {describe_pool(own)} through {peer}, and would have to leave it",
+                status=409,
+                hint=f"`{DMS} machines peers block {peer.did}` keeps that site off your machines; "
+                f"to leave the pool, end the agreement with {derive_peer_identity_name(own.inviter_did)}",
+            )
+
+
 def end_memberships_with(site_did: str) -> None:
     """End the memberships that rest on an agreement with a site: those that it has from this one, and the reverse.
 
@@ -162,10 +191,12 @@ def remove_former_members() -> None:
 
     A membership that has only expired allows no new work, but its work goes on, as with any other agreement.
     """
+    # Read the rows first, so that a pool which this site joins meanwhile is not taken for one that it has left.
+    anchors, members = _map_pool_anchors(), list(PoolMember.objects.select_related("peer").defer("record"))
     context, pools = get_site_context(), load_own_memberships(with_expired=True)
-    for pool_did in set(_map_pool_anchors().values()) - set(pools):
-        _delete_pool_anchors(pool_did)
-    for member in PoolMember.objects.select_related("peer").defer("record"):
+    if left := [pk for pk, pool_did in anchors.items() if pool_did not in pools]:
+        Anchor.objects.filter(pk__in=left).delete()
+    for member in members:
         if member.pool not in pools or context.is_withdrawn(member.membership.token):
             _remove_member(member)
 
@@ -178,6 +209,8 @@ def _remove_member(member: PoolMember) -> None:
         if peer.via == Peer.Via.POOL and not peer.memberships.exists():
             # The anchor stops the work between the two sites.
             Anchor.objects.get_or_create(context=CONTEXT, kind=Anchor.Kind.REMOVED, key=peer.did)
-            peer.delete()
-            reload_endpoint()
+            # A block must outlast the membership, or the next invitation by any member would lift it.
+            if peer.blocked_at is None:
+                peer.delete()
+                reload_endpoint()
     refresh_peer_pages()

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field, replace
+from unittest.mock import patch
 
 import pytest
 from django.core.cache import cache
 
+from capabilities.anchor.contexts import add_anchors, context_load, context_save
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
@@ -21,12 +23,13 @@ from node.actors.actor import get_local_actor
 from node.gossip.messages import GOSSIP, GossipResponse
 from node.gossip.rules.records import SignedRecord, SiteRecord
 from node.gossip.services.exchange import run_gossip_round
-from node.models import Peer
+from node.models import Outgoing, Peer
 from node.peers.rules.invitations import TOPICS
-from node.peers.rules.membership import MEMBER_CAPABILITIES
+from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
-from node.peers.selectors.pools import load_own_memberships
+from node.peers.selectors.pools import list_fellow_members, load_own_memberships
 from node.peers.services import invitations as joining
+from node.peers.services.pools import accept_own_membership, remove_former_members, store_own_membership
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.invitations import (
     DAY,
@@ -111,6 +114,23 @@ class TestOrdinaryPool:
         assert '"membership":null' in response["Records"][0]["text"]
         assert list_shown_dids(third) == {third.did, here.node.identity.did}
 
+    def test_revocations_of_one_partner_do_not_reach_another(self, here):
+        first, _ = invite_partner(here, "first")
+        third, token = invite_partner(here, "third")
+        accept_revocations([issue_revocation(first.key, first.token(FakeSite().did, "/dms"))], by=first.did)
+        assert not Outgoing.objects.exists()
+        assert first.did not in str(
+            send_with_token(here, third, token, "/public/hello", {"Time": time.time_ns()})
+        )
+
+    def test_saved_context_does_not_bring_an_agreement_back_for_every_delegate(self, here):
+        friend, _ = invite_partner(here, "friend")
+        saved = context_save("dms").read_bytes()
+        Anchor.objects.filter(scope="pair").delete()
+        context_load("dms", saved)
+        stranger = FakeSite()
+        assert not may_ask_for_bids(here, stranger, friend.token(stranger.did, *MEMBER_CAPABILITIES))
+
     def test_partners_exchange_their_own_records(self, here):
         friend, _ = invite_partner(here, "friend")
         other, _ = invite_partner(here, "other")
@@ -151,6 +171,11 @@ class TestFounder:
         assert not may_ask_for_bids(here, newcomer, token)
         assert not Peer.objects.exists()
         assert get_site_context().parted == {member.did, newcomer.did}
+
+    def test_founder_that_joins_a_link_of_its_own_pool_stays_the_founder(self, here):
+        member, membership = invite_member(here, "member")
+        accept_own_membership(Membership(admit_member(member, membership, here.node.identity.did)))
+        assert [own.inviter_did for own in load_own_memberships().values()] == [""]
 
     def test_older_record_does_not_replace_a_newer_one(self, here):
         member, membership = invite_member(here, "member")
@@ -289,6 +314,46 @@ class TestMember:
         pool.gossip()
         assert not may_ask_for_bids(here, other, token)
         assert [peer.name for peer in Peer.objects.all()] == ["lab"]
+
+    def test_block_outlasts_the_removal_and_return_of_a_member(self, here):
+        pool = join_pool(here)
+        other, token = pool.add_member("other")
+        pool.gossip()
+        invoke(here.root, "/dms/node/peers/block", DID=other.did)
+        accept_revocations([issue_revocation(pool.founder.key, token)])
+        pool.gossip()
+        pool.records.append(sign_site_record(other, admit_member(pool.founder, pool.root, other.did)))
+        pool.gossip()
+        assert Peer.objects.get(did=other.did).state == "blocked"
+        assert not get_site_context().parted
+
+    def test_expired_membership_stops_no_work(self, here):
+        pool = join_pool(here)
+        pool.add_member("other")
+        pool.gossip()
+        with patch("time.time_ns", return_value=pool.own.expires_ns + 1):
+            add_anchors("dms", roots=[FakeSite().did])
+            remove_former_members()
+            assert not list_fellow_members()
+        assert not get_site_context().parted
+
+    def test_site_through_which_the_membership_came_cannot_be_ended(self, here):
+        pool, ancestor, inviter = join_pool(here), FakeSite(name="ancestor"), FakeSite()
+        token = admit_member(pool.founder, pool.root, ancestor.did)
+        pool.records.append(sign_site_record(ancestor, token))
+        pool.gossip()
+        own = admit_member(inviter, admit_member(ancestor, token, inviter.did), here.node.identity.did)
+        store_own_membership(Membership(own))
+        with pytest.raises(Refusal, match="through ancestor, and would have to leave"):
+            invoke(here.root, END, DID=ancestor.did)
+
+    def test_membership_is_shown_only_to_the_members_of_its_pool(self, here):
+        lab, family = join_pool(here), join_pool(here, "family")
+        cousin, _ = family.add_member("cousin")
+        family.gossip()
+        assert family.founder.did in list_shown_dids(cousin)
+        assert lab.founder.did not in list_shown_dids(cousin)
+        assert list_shown_dids(FakeSite()) == {here.node.identity.did}
 
     def test_inviter_cannot_extend_the_trust_beyond_the_agreement(self, here):
         pool = join_pool(here)

@@ -62,6 +62,13 @@ def test_signed_record_with_a_malformed_field_is_refused(field, value):
         parse(sign_text(SITE, **{field: value}))
 
 
+def test_record_with_a_nul_or_without_a_signature_in_hex_is_refused():
+    with pytest.raises(Refusal, match="NUL"):
+        parse(sign_site_record(SITE, name="a\x00b"))
+    with pytest.raises(Refusal, match="is not signed"):
+        parse(SignedRecord(text=SIGNED.text, signature="xyz"))
+
+
 def test_inviter_cannot_sign_the_record_of_its_member():
     with pytest.raises(Refusal, match="is not signed by that site"):
         parse(sign_text(FOUNDER, endpoint=f"iroh://{'0' * 64}"))
