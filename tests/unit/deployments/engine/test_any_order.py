@@ -478,7 +478,7 @@ def test_engine_invariants_hold_for_random_event_orders(
 
 def test_deployment_stops_running_when_all_instances_fail_after_a_failed_rollback() -> None:
     state = AnyOrder()
-    state.submit(0, False, set(), None, set(), {}, ("mail",), Weather(), 45.0)
+    state.submit(0, set(), None, set(), {}, ("mail",), Weather(), 45.0)
     state.network.chance.choice = min  # the flaws are those of cache and db
     state.stop_and_start_the_deployment(pause_s=45.0, again_s=None)
     state.replace_the_deployment(broken=True, pause_s=45.0)
@@ -490,7 +490,7 @@ def test_deployment_stops_running_when_all_instances_fail_after_a_failed_rollbac
 
 def test_update_before_a_redeployed_database_starts_keeps_its_data() -> None:
     state, mild, rough = AmidMoves(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)
-    state.submit(44830, True, {"memory"}, None, {0, 1, 4}, {}, ("mail", "migrate"), mild, 80.0)
+    state.submit(44830, {"memory"}, None, {0, 1, 4}, {}, ("mail", "migrate"), mild, 80.0)
     state.make_healthy_and_wait()
     state.change_the_weather(weather=mild, pause_s=0.1)
     state.give_notice(which=5, pause_s=11.0)
@@ -659,7 +659,7 @@ def test_failed_rollback_keeps_working_replicas_of_a_restarted_deployment() -> N
 
 def test_next_replica_waits_until_an_abandoned_successor_has_stopped() -> None:
     state, mild = AmidMoves(), Weather(0.1, 0.2, 0.3)
-    state.submit(0, False, {"memory", "post", "pool"}, None, set(), {"post": 1}, REPLICAS, mild, 5.0)
+    state.submit(0, {"memory", "post", "pool"}, None, set(), {"post": 1}, REPLICAS, mild, 5.0)
     for _ in range(9):
         state.make_healthy_and_wait()
     state.change_the_weather(pause_s=5.0, weather=Weather())
