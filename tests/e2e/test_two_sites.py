@@ -230,6 +230,8 @@ def test_revocation_by_an_organisation_reaches_a_site_that_was_down(sites):
         a.cli("cap", "revoke", str(token))
     join(a, c)
     join(b, c)
+    a.cli("cap", "anchor", "--require", json.dumps(a.json("cap", "grant", did(c), "/public")))
+    b.cli("cap", "anchor", "--provide", json.dumps(c.json("cap", "grant", did(b), "/public")))
     # By its address: B has not joined A, and need not have met it.
     there, organisation = a.url, did(c)
     assert calls(b, there) == (0, "")
