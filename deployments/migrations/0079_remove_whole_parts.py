@@ -35,7 +35,7 @@ class Migration(migrations.Migration):
             name="offline_limit_s",
             field=models.FloatField(
                 blank=True,
-                help_text="For how many seconds the other site keeps running the part while this site is offline. Empty if its bid named no limit.",
+                help_text="For how many seconds the other site keeps running the part while this site is offline. Empty if the bid named no limit.",
                 null=True,
                 verbose_name="offline limit",
             ),

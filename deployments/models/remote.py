@@ -96,7 +96,7 @@ class Part(Leased):
         blank=True,
         help_text=(
             "For how many seconds the other site keeps running the part while this site is offline. Empty "
-            "if its bid named no limit."
+            "if the bid named no limit."
         ),
     )
     slack = models.DurationField(

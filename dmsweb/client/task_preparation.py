@@ -6,10 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.version import RELEASE, is_older_release
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
@@ -56,6 +59,15 @@ class PreparedTask:
         return hints + (self.script.explain_failure("" if hints else output) if self.script else [])
 
 
+def require_current_site(session: SiteSession) -> None:
+    """Refuse a site of an older minor release than this client, which would skip the fields that it does not know."""
+    with suppress_missing_or_forbidden():
+        release = session.get("/me/").get("release", "")
+        if is_older_release(release, f"{RELEASE.rpartition('.')[0]}.0"):
+            detail = f"the site runs release {release}, and cannot run the scripts of a client of {RELEASE}"
+            raise Refusal("site_too_old", detail, hint="upgrade the site, or use the client of its release")
+
+
 def prepare_task(
     session: SiteSession,
     task: SingleTask,
@@ -71,7 +83,9 @@ def prepare_task(
     script, upload = inputs.script, None
     if inputs.include and inputs.folder is None:
         raise InvalidArgument("--include needs a script or --upload")
-    task = script.complete_task(task) if script else task
+    if script:
+        require_current_site(session)
+        task = script.complete_task(task)
     render_valid_ensemble(task)
     if inputs.folder is not None:
         options = task.build_upload_options(inputs.include)

@@ -36,7 +36,7 @@ def listing(peer: answers.PeerEntry) -> Cells:
         "rtt": f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
         "version": peer["version"],
         "did": peer["did"],
-        "": "; ".join(filter(None, (peer["indirect_access"], peer["last_error"]))),
+        "": "; ".join(filter(None, (peer.get("indirect_access"), peer["last_error"]))),
     }
 
 
@@ -244,7 +244,7 @@ def invite(
         "Days": days,
         "MemberDays": member_days,
         "Note": note,
-        "Shared": shared,
+        **({"Shared": True} if shared else {}),
     }
     response = session.call("/dms/node/peers/invite", request)
     session.show(response, lambda out: _print_invitation(out, response))
@@ -272,7 +272,7 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
     )
     out.log(f"  {DMS} machines join LINK")
     _print_mutual_grants(out, "the other site", "this site", response)
-    if response["Members"]:
+    if response.get("Members"):
         out.log(f"the pool's other members: {', '.join(response['Members'])}")
     for text in response.get("Warnings", ()):
         out.log(f"note: {text}")
@@ -284,7 +284,7 @@ def _print_mutual_grants(
     _print_grants(out, f"what {they} may do here:", response["They"])
     _print_grants(out, f"what {we} may do there:", response["We"])
     out.log(f"valid until {response['Until'][:16]}; neither site becomes an administrator of the other")
-    if response["Shared"]:
+    if response.get("Shared"):
         out.log(SHARED_POOL_TEXT)
 
 
@@ -312,7 +312,7 @@ def join(session: Session, link: str, yes: bool, connect_mode: str | None) -> No
             hint=f"{DMS} machines join LINK --yes agrees",
             **preview,
         )
-    settle_consent(session, connect_mode, is_needed=preview["HasEndpoint"] or preview["Shared"])
+    settle_consent(session, connect_mode, is_needed=preview["HasEndpoint"] or preview.get("Shared", False))
     response = session.call("/dms/node/peers/join", {"Link": link})
     session.show(response, lambda out: _print_join_result(out, response))
     if response.get("NeedsOnboarding"):

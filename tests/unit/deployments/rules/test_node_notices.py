@@ -15,7 +15,8 @@ from tests.support.statements import AWKWARD_NAMES, build_random_statement
 def build_report_body(notices):
     lines, documents = dump_node_notices(notices)
     observed = ObservedState(timeline_lines=lines, timeline_statements=documents)
-    return json.loads(json.dumps(RemoteInstanceReport(name="web", node="n", observed=observed).document()))
+    report = RemoteInstanceReport(name="web", node="n", round=1, observed=observed)
+    return json.loads(json.dumps(report.document()))
 
 
 def read_notices(body):
