@@ -50,6 +50,8 @@ class AttemptLog:
         # Why the site could not deliver the log at the last reading, and how often that happened after the end.
         self.failure: Refusal | None = None
         self.failures_after_end = 0
+        # Whether the last reading began when all the followed work had ended.
+        self.was_read_after_work = False
         self._is_pinned = is_pinned
         self._position = LogPosition(query)
         self._notices: set[bytes] = set()

@@ -249,13 +249,16 @@ class DeploymentFollower:
         self._logs = [log for log in self._logs if log.phase is not Phase.CLOSED]
 
     def _schedule_reading(self, log: AttemptLog, snapshot: Snapshot) -> Iterator[Event]:
-        is_lost = log.failures_after_end >= FINAL_READ_TRIES and self._has_work_ended(snapshot)
-        if is_lost or log.is_complete(snapshot.checked_at):
+        has_work_ended = self._has_work_ended(snapshot)
+        is_out_of_tries = log.failures_after_end >= FINAL_READ_TRIES and has_work_ended
+        # The machine may have returned since the last failure, so one try comes after the end of the work.
+        if (is_out_of_tries and log.was_read_after_work) or log.is_complete(snapshot.checked_at):
             log.phase = Phase.CLOSED
             yield LogEnded(log)
-        elif log.is_due(snapshot.checked_at):
+        elif is_out_of_tries or log.is_due(snapshot.checked_at):
             if not log.has_begun:
                 yield LogBegan(log)
+            log.was_read_after_work = has_work_ended
             log.begin_reading()
             self._start_thread(partial(self._read_log, log))
         else:

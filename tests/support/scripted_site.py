@@ -25,8 +25,8 @@ RAW_ERROR = "libp2p: dial backoff for 12D3KooW"
 class ScriptedSite(ThreadingHTTPServer):
     """The job runs as attempt 1 on `gaming-pc` at first. Like a site of release 0.5, this one sends no heartbeats.
 
-    The machines in `offline` deliver no logs. `calls` has the names of the invoked behaviors, and `checks` counts the
-    requests for the deployment.
+    The machines in `offline` deliver no logs, and `refused_logs` counts the requests for these. `calls` has the names
+    of the invoked behaviors, and `checks` counts the requests for the deployment.
     """
 
     def __init__(self) -> None:
@@ -41,6 +41,7 @@ class ScriptedSite(ThreadingHTTPServer):
         self.offline: set[str] = set()
         self.calls: list[str] = []
         self.checks = 0
+        self.refused_logs = 0
         self.changed = threading.Condition()
         self._clock_ns = 1_800_000_000 * SECOND_NS
         self.start_attempt("gaming-pc")
@@ -133,6 +134,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _send_log(self, instance: dict[str, Any], query: LogQuery) -> None:
         if instance["node"] in self.server.offline:
+            self.server.refused_logs += 1
             self._send_json({"type": "urn:dms:problem:unreachable", "detail": RAW_ERROR}, 502)
             return
         self.send_response(200)

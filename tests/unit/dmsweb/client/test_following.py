@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from dmsweb.client import Client, Job, Refusal, attempt_log, time_limit, waiting
+from dmsweb.client import Client, Job, Refusal, attempt_log, follower, time_limit, waiting
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.scripted_site import JOB_ID, ScriptedSite, run_scripted_site
 from tests.support.services import wait_for
@@ -149,6 +149,27 @@ def test_lost_log_gives_a_message_for_a_replaced_instance_and_an_error_for_the_l
     scene.site.switch_off("laptop")
     with pytest.raises(Refusal):
         list(scene.get_job().logs(follow=True))
+
+
+def test_log_of_a_machine_that_returns_as_the_job_ends_is_read(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "FINAL_READ_TRIES", 1)
+    monkeypatch.setattr(attempt_log, "RETRY_S", 3600)
+    monkeypatch.setattr(attempt_log, "RETRY_MAX_S", 3600)
+    site, lines = scene.site, follow_after_first_line(scene)
+    site.switch_off("gaming-pc")
+    site.write("written while cut off\n")
+    site.instances[0].update(status="failed")
+    with ThreadPoolExecutor(1) as threads:
+        rest = threads.submit(list, lines)
+        try:
+            wait_for(lambda: site.refused_logs, what="the failed reading")
+        finally:
+            with site.changed:
+                site.offline.clear()
+                site.end()
+        assert rest.result() == ["written while cut off"]
 
 
 @pytest.mark.parametrize("seed", range(3))
