@@ -11,7 +11,7 @@ import pytest
 
 from deployments.spec.ensemble import parse_ensemble
 from dmsweb.cli.main import run
-from dmsweb.client import Client, single_task
+from dmsweb.client import Client, single_task, task_preparation
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.transport import Transport
 from tests.support.folders import list_sent_files, write_files
@@ -52,6 +52,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Site:
         return "cd" * 32, 0
 
     monkeypatch.setattr(Transport, "call", site.call)
+    monkeypatch.setattr(task_preparation, "require_current_site", lambda session: None)
     monkeypatch.setattr(single_task, "upload_or_fetch_folder", record_upload)
     return site
 
