@@ -197,9 +197,11 @@ def record_response_origin(peer: Peer, data: ResponseBytes) -> None:
 def record_peer_event(
     peer: Peer, kind: PeerEvent.Kind, details: Statement | None = None, rtt_ms: float | None = None
 ) -> None:
-    """Add an event to the history of the site."""
+    """Add an event to the history of the site, unless it was removed while a request to it was under way."""
     columns = build_event_columns(details) | {"text": details.describe()[:TEXT_MAX]} if details else {}
-    PeerEvent.objects.create(peer=peer, kind=kind, rtt_ms=rtt_ms, **columns)
+    with transaction.atomic():
+        if Peer.objects.select_for_update(no_key=True).filter(pk=peer.pk).exists():
+            PeerEvent.objects.create(peer=peer, kind=kind, rtt_ms=rtt_ms, **columns)
 
 
 def record_peer_failure(peer: Peer, cause: Statement, address: str = "") -> None:

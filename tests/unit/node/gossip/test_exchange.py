@@ -13,6 +13,7 @@ from capabilities.anchor.contexts import add_anchors, context_load, context_save
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from capabilities.selectors import get_site_context
 from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
@@ -23,12 +24,13 @@ from node.actors.actor import get_local_actor
 from node.gossip.messages import GOSSIP, GossipResponse
 from node.gossip.rules.records import SignedRecord, SiteRecord
 from node.gossip.services.exchange import run_gossip_round
-from node.models import Outgoing, Peer
+from node.models import Outgoing, Peer, PeerEvent
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
 from node.peers.selectors.pools import list_fellow_members, load_own_memberships
 from node.peers.services import invitations as joining
+from node.peers.services.peers import record_peer_failure
 from node.peers.services.pools import accept_own_membership, remove_former_members, store_own_membership
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.invitations import (
@@ -305,6 +307,17 @@ class TestMember:
         assert not may_ask_for_bids(here, other, token)
         assert not Peer.objects.filter(did=other.did).exists()
         assert not Anchor.objects.filter(scope="pool").exists()
+
+    def test_failure_of_a_member_that_was_removed_during_the_round_is_dropped(self, here):
+        pool = join_pool(here)
+        other, _ = pool.add_member("other")
+        pool.gossip()
+        removed = Peer.objects.get(did=other.did)
+        invoke(here.root, END, DID=pool.founder.did)
+
+        record_peer_failure(removed, PlainText("no answer"))
+
+        assert not PeerEvent.objects.filter(peer=removed.pk).exists()
 
     def test_member_that_is_ended_here_stays_out_and_its_inviter_is_named(self, here):
         pool = join_pool(here)
