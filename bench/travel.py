@@ -24,7 +24,8 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 from dmsweb.cli.common.session import Session
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
 

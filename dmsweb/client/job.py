@@ -14,7 +14,8 @@ from deployments.rules.outcomes import Outcome
 from deployments.rules.states import FAILED, TERMINAL, AllocationStatus
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout, add_hints_to_refusals
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader, fetch_copy_notice
+from dmsweb.client.files.results.downloader import ResultsDownloader, fetch_copy_notice
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.instances import (
     choose_instance,
     fetch_instances,
@@ -165,7 +166,7 @@ class Job:
     def download(self, *paths: str, into: str | os.PathLike[str] = ".", service: str = "") -> list[Path]:
         """Copy results of the ended job into the folder `into`, and return where they are.
 
-        `paths` are written as in `results`; the default is all of them. Files of the same names are replaced. If some
+        `paths` are written as in `results`; the default is all of them. Files in their way are moved aside. If some
         are missing, the rest is copied before Refusal is raised.
 
         While the machine of an unfinished job is off, this downloads the site's copy, and warns with its age.

@@ -16,7 +16,8 @@ import psycopg
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.upload import upload_path
 from dmsweb.home import Home
 from tests.support.envelopes import make_rest_client

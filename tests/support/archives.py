@@ -10,14 +10,14 @@ KINDS = {":c": tarfile.CHRTYPE, ":b": tarfile.BLKTYPE, ":p": tarfile.FIFOTYPE}
 TIME = 1_600_000_000
 
 
-def make_archive(*entries: str) -> io.BytesIO:
+def make_archive(*entries: str, mode: int = 0o6755) -> io.BytesIO:
     """Return an archive of `folder/`, `file=content`, `link>target`, `name+first name`, `device:c` and `pipe:p`."""
     made = io.BytesIO()
     with tarfile.open(fileobj=made, mode="w") as tar:
         for text in entries:
             name, sign, rest = [*re.split(r"([=>+:])", text, maxsplit=1), "", ""][:3]
             entry = tarfile.TarInfo(name)
-            entry.mode, entry.mtime = 0o6755, TIME
+            entry.mode, entry.mtime = mode, TIME
             if name.endswith("/"):
                 entry.type = tarfile.DIRTYPE
             elif sign in (">", "+"):

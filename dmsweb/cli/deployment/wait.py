@@ -15,7 +15,8 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy
 from dmsweb.client import answers
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.instances import fetch_instances, format_deployment_state
 from dmsweb.client.retry import is_transient
 from dmsweb.client.time_limit import compute_deadline, limit_requests

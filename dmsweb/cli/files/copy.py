@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
-from typing import cast
-from urllib.parse import quote
+from typing import IO, cast
 
 import click
 
@@ -18,21 +18,27 @@ from deployments.spec.formats.archives import (
     open_chunk_stream,
     sanitize_archive,
 )
+from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.ignore import IgnoreRules
+from deployments.spec.formats.paths import normalize_from_root
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
-from dmsweb.client.files.results import FROM_WORKLOAD, iter_response_chunks, open_local_root, remember_results
+from dmsweb.client.files.results.downloader import iter_response_chunks
+from dmsweb.client.files.results.placement import Destination, Origin
+from dmsweb.client.files.results.receiving import place_download, stage_archive, stage_download
 from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
-from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
+from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19
+# A link that led out of its copy would make the next command that uses its name write or read anywhere.
+FROM_SERVICE = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
 
 
 @cli_command(
@@ -88,7 +94,6 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
 
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
-    left_out: list[str] = []
     with RemoteFileOperation.for_allocation(session, deployment, "pack", path) as operation:
         operation.end_input()
         facts = operation.read_header()
@@ -102,18 +107,10 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                         sys.stdout.buffer.write(chunk)
                     sys.stdout.buffer.flush()
                     return operation.finish()
-                only = "" if get_archive_name(path) == "." else get_archive_name(path)
-                is_job = _is_job(session, operation.allocation_id)
-                with _remember_copy(session, target, only) if is_job else nullcontext(FROM_WORKLOAD) as rules:
-                    totals = unpack_into_tree(
-                        open_local_root(),
-                        _make_absolute(target),
-                        operation.open_output(),
-                        rules,
-                        left_out.append,
-                        only=only,
-                        on_progress=on_progress,
-                    )
+                job = _fetch_job(session, operation.allocation_id)
+                totals, left_out = _receive_archive(
+                    session, job, operation.open_output(), path, target, on_progress
+                )
         except (FileOperationError, InvalidArchiveError):
             if operation.ended:  # the other side says why the archive ends early
                 operation.finish()
@@ -122,43 +119,76 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
     return _report_copy(session, totals, target, left_out) or code
 
 
+def _receive_archive(
+    session: Session,
+    job: answers.Allocation | None,
+    archive: IO[bytes],
+    path: str,
+    target: str,
+    on_progress: Callable[[int], None],
+) -> tuple[dict[str, int], list[str]]:
+    """Return the totals, and what is missing. The files of a service, such as its settings, are no results."""
+    if job is None:
+        left_out: list[str] = []
+        only = "" if get_archive_name(path) == "." else get_archive_name(path)
+        totals = unpack_into_tree(
+            _open_local_root(),
+            _make_absolute(target),
+            archive,
+            FROM_SERVICE,
+            left_out.append,
+            only=only,
+            on_progress=on_progress,
+        )
+        return totals, left_out
+    destination = Destination(_resolve_target(path, target))
+    origin = Origin(job_id=job["deployment_id"], run=job["id"], path=normalize_from_root(path))
+    with stage_download(destination, origin.path) as area:
+        totals, left_out = stage_archive(area, archive, session.output, on_progress)
+        place_download(session, area, origin, destination)
+    return totals, left_out
+
+
 def _download_attempt(session: Session, name: str, path: str, target: str, attempt: int) -> int:
     deployment, _, allocation = name.partition("/")
     query = {"attempt": str(attempt), "allocation": allocation, "file": path}
-    left_out: list[str] = []
+    job_id, destination = session.deployment(deployment)["id"], Destination(_resolve_target(path, target))
+    origin = Origin(job_id=job_id, run=f"{job_id}/{attempt}", path=normalize_from_root(path))
     with (
-        session.client.open_transfer(
-            f"/deployments/{quote(deployment, safe='')}/results/earlier/", params=query
-        ) as response,
+        session.client.open_transfer(f"/deployments/{job_id}/results/earlier/", params=query) as response,
         _show_progress(session, None) as on_progress,
-        _remember_copy(session, target, get_archive_name(path)) as rules,
+        stage_download(destination, origin.path) as area,
     ):
-        totals = unpack_into_tree(
-            open_local_root(),
-            _make_absolute(target),
-            open_chunk_stream(iter_response_chunks(response)),
-            rules,
-            left_out.append,
-            only=get_archive_name(path),
-            on_progress=on_progress,
-        )
+        archive = open_chunk_stream(iter_response_chunks(response))
+        totals, left_out = stage_archive(area, archive, session.output, on_progress)
+        place_download(session, area, origin, destination)
     return _report_copy(session, totals, target, left_out)
 
 
-def _is_job(session: Session, allocation_id: str) -> bool:
-    """Say whether the files of an allocation are results. Those of a service, such as its settings, are none."""
+def _fetch_job(session: Session, allocation_id: str) -> answers.Allocation | None:
+    """Return the allocation if it is a task."""
     with suppress_missing_or_forbidden():
         allocation: answers.Allocation = session.get(f"/allocations/{allocation_id}/")
-        return allocation["type"] == "task"
-    return False
+        return allocation if allocation["type"] == "task" else None
+    return None
 
 
-def _remember_copy(session: Session, target: str, name: str) -> AbstractContextManager[UnpackOptions]:
-    """Remember what arrives as `target`, or under `name` if that is an existing folder."""
-    place = Path(target).resolve()
+def _resolve_target(path: str, target: str) -> Path:
+    """Return the place of a copy: `target` itself, or the path's last name in it if that is a folder."""
+    place = Path(os.path.realpath(target))
     if place.is_dir():
-        return remember_results(session, place, place / name)
-    return remember_results(session, place.parent, place)
+        return place / get_archive_name(path)
+    if target.endswith("/") or not place.parent.is_dir():
+        raise FileOperationError(
+            "not_found", f"{place if target.endswith('/') else place.parent} is no folder"
+        )
+    if place.exists() and not place.is_file():
+        raise FileOperationError("not_found", f"{target} is no file or folder")
+    return place
+
+
+def _open_local_root() -> Tree:
+    return Tree(os.open("/", FOLDER))
 
 
 def _require_included_credentials(source: str, include: tuple[str, ...]) -> None:
@@ -177,7 +207,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     if source == STREAM:
         chunks = iter(lambda: sys.stdin.buffer.read(CHUNK_BYTES), b"")
     else:
-        facts, chunks = pack_tree_path(open_local_root(), _make_absolute(source), left_out.append)
+        facts, chunks = pack_tree_path(_open_local_root(), _make_absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
     with RemoteFileOperation.for_allocation(session, deployment, "unpack", path) as operation:
         with _show_progress(session, size) as on_progress:

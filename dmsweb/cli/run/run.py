@@ -33,7 +33,8 @@ from dmsweb.cli.run.schedule import submit_schedule, timing_options
 from dmsweb.cli.run.script_options import script_options
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.job_secrets import add_secrets
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (

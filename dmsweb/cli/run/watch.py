@@ -32,7 +32,8 @@ from dmsweb.cli.run.outcome import (
 )
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.follower import (
     DeploymentFollower,
     Event,
@@ -386,7 +387,7 @@ class RunWatcher:
         return self._results.download(self._key, allocation_id, deadline=deadline)
 
     def _delete_deployment(self) -> None:
-        if self._output.missing or (self._results is not None and not self._results.confirm_saved()):
+        if self._output.missing or (self._results is not None and not self._results.is_all_saved):
             self._progress.log(
                 f"the deployment stays, because not all has come back: {DMS} delete {self._key[:8]} deletes it"
             )

@@ -12,14 +12,17 @@ import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
 from dmsweb.client import answers
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader, make_safe_relative_path
-from dmsweb.client.files.selection.download_history import record_results
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping, make_safe_relative_path
+from dmsweb.client.files.results.staging import create_ignored_folder
+from dmsweb.client.files.selection.download_history import open_download_history
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 
@@ -63,7 +66,7 @@ class TaskFolders:
         complete = all([self._download_allocation(task, key, new) for key in task["Allocations"]])  # noqa: C419
         (new / RECORD).write_text(json.dumps(task | {"Whole": complete}, indent=2) + "\n")
         if place.exists():
-            (self.root / EARLIER).mkdir(exist_ok=True)
+            create_ignored_folder(self.root / EARLIER)
             self._move_folder(place, Path(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER)))
         self._move_folder(new, place)
         (self.lacking.discard if complete else self.lacking.add)(task["Index"])
@@ -72,8 +75,9 @@ class TaskFolders:
         """Rename a task's folder, and keep it out of later uploads."""
         folder.rename(place)
         root, place = self.root.resolve(), place.resolve()
-        paths = [root, place.parent, place, *place.rglob("*")]
-        record_results(self._session.home, self._session.output, root, paths)
+        with open_download_history(self._session.home, self._session.output) as history:
+            for path in chain((root, place.parent, place), place.rglob("*")):
+                history.record(path, root, run="")
 
     def _download_allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""
@@ -100,7 +104,7 @@ class TaskFolders:
         results = ResultsDownloader(session, wanted, prefix)
         downloaded = results.download(task["Deployment"], key)
         # A task that has failed need not have left any results.
-        return complete and (downloaded or (task["State"] != "done" and results.confirm_saved()))
+        return complete and (downloaded or (task["State"] != "done" and results.is_all_saved))
 
 
 def _read_task_record(place: Path) -> dict[str, Any]:

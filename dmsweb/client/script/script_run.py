@@ -13,7 +13,7 @@ from deployments.spec.ensemble.job_defaults import derive_job_name
 from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.python.images import VERSION_FILE
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.results import ResultMapping
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.git import read_commit
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.script.command import (

@@ -44,7 +44,7 @@ def browse_container(engine: Engine, document: Container, command: ExecCommand) 
     capabilities = ["SYS_PTRACE"]
     if command.files in (SCAN, "look"):
         context["workdir"] = str((document.get("Config") or {}).get("WorkingDir") or "/")
-    if command.files == SCAN:
+    if command.files in (SCAN, "pack"):
         capabilities.append("LEASE")  # a lease shows whether a file is open for writing
     if leader > 1 and os.geteuid() == 0 and is_pid_in_container(leader, str(document["Id"])):
         return FileProcess(

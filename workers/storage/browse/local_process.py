@@ -22,7 +22,7 @@ STOP_TIMEOUT_S = 5.0
 MODULES = tuple(
     f"browse.{name}"
     for name in (
-        *("tree", "space", "packer", "unpacker", "scanner"),
+        *("tree", "space", "writers", "packer", "unpacker", "scanner"),
         *("editor", "account", "sftp", "agent", "program"),
     )
 )

@@ -21,17 +21,33 @@ from workers.storage.browse.tree import (
     build_file_facts,
     format_file_name,
 )
+from workers.storage.browse.writers import WriteDetector
 
 TYPES: Final = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}
 NO_CONTENT: Final = "is no file, folder or link"
+# An entry with this pax header takes back the file of the same name before it.
+RETRACTION: Final = "DMS.retraction"
 
 
 def pack_tree_path(
-    tree: Tree, path: str, leave_out: Callable[[str], None], *, report_special_files: bool = True
+    tree: Tree,
+    path: str,
+    leave_out: Callable[[str], None],
+    *,
+    report_special_files: bool = True,
+    settle_s: float = 0,
 ) -> tuple[FileFacts, Iterator[bytes]]:
-    """Return the facts about a file or folder, and an archive of it."""
+    """Return the facts about a file or folder, and an archive of it.
+
+    With `settle_s`, the archive has only files that their writers have finished; see `WriteDetector`.
+    """
     place, name = tree.require_entry(path), get_archive_name(path)
-    packer = Packer(tree, leave_out, report_special_files=report_special_files)
+    packer = Packer(
+        tree,
+        leave_out,
+        report_special_files=report_special_files,
+        writes=WriteDetector(settle_s) if settle_s else None,
+    )
     return build_file_facts(place) | {"name": name}, packer.pack(place, name)
 
 
@@ -60,7 +76,15 @@ def read_file_chunks(handle: int, size: int, path: str) -> Iterator[bytes]:
 class Packer:
     """Makes a tar archive of a file or folder. `leave_out` is called with each thing that cannot be in it."""
 
-    def __init__(self, tree: Tree, leave_out: Callable[[str], None], *, report_special_files: bool) -> None:
+    def __init__(
+        self,
+        tree: Tree,
+        leave_out: Callable[[str], None],
+        *,
+        report_special_files: bool,
+        writes: WriteDetector | None = None,
+    ) -> None:
+        self._writes = writes
         self._tree = tree
         self._leave_out = leave_out
         self._report_special_files = report_special_files  # sockets, pipes and devices
@@ -116,6 +140,11 @@ class Packer:
                 info.type, info.linkname = tarfile.LNKTYPE, first
             else:
                 handle = place.open()
+                if self._writes and not self._writes.wait_until_finished(handle, place.name):
+                    os.close(handle)
+                    self._seen.pop((status.st_dev, status.st_ino), None)
+                    self._leave_out(f"{format_file_name(path)} is still being written; try again later")
+                    return
                 status = os.fstat(handle)
                 info.size = status.st_size
         info.mode, info.mtime = status.st_mode & MODE_BITS, status.st_mtime_ns // NS
@@ -127,6 +156,11 @@ class Packer:
             if handle >= 0:
                 yield from read_file_chunks(handle, info.size, path)
                 yield bytes(-info.size % tarfile.BLOCKSIZE)
+                if self._writes and not self._writes.is_intact(handle, status, place.name):
+                    self._seen.pop((status.st_dev, status.st_ino), None)
+                    self._leave_out(f"{format_file_name(path)} changed while it was read; try again")
+                    info.type, info.size, info.pax_headers = tarfile.FIFOTYPE, 0, {RETRACTION: "1"}
+                    yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
         finally:
             if handle >= 0:
                 os.close(handle)

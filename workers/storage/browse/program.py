@@ -7,7 +7,7 @@ For a process without a control group, `belongs_in` names the file in its /proc 
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
 user's home folder. `room` has the most bytes that it may write, and what limits them. With
 `space_socket`, it reserves them there instead. The relative paths of a scan begin in `workdir`, which a look
-at the root reports.
+at the root reports. A second word of `pack` asks for finished files only: it is their time to settle, in ms.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -189,7 +189,7 @@ def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
     elif action == "read":
         out.respond(*read_file_range(tree, path, *numbers))
     elif action == "pack":
-        out.respond(*pack_tree_path(tree, path, out.report_omission))
+        out.respond(*pack_tree_path(tree, path, out.report_omission, settle_s=sum(numbers) / 1000))
     elif action == "unpack":
         user = (numbers[0], numbers[1]) if numbers[1:] and "root" in document else None  # of a restored file
         out.respond(

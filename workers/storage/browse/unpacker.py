@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import IO, Final, Self
 
-from workers.storage.browse.packer import NO_CONTENT
+from workers.storage.browse.packer import NO_CONTENT, RETRACTION
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import (
     CHUNK_BYTES,
@@ -57,12 +57,6 @@ class UnpackOptions:
     entries_max: int = ENTRIES_MAX
     # Says why a link with this target, so many folders deep in the copy, stays behind; empty if it may come.
     bars_link: Callable[[bytes, int], str] = lambda to, depth: ""
-    # Returns the name that an arrival gets; an empty one drops it.
-    names: Callable[[StagedFile], str] = lambda arrival: arrival.name
-    # Hears the path of each new folder, and of each file that is new or has another size or time than the old one.
-    on_change: Callable[[str], None] | None = None
-    # A folder of the archive takes the place of a link. Otherwise the link is a Fault.
-    replaces_links: bool = False
     spares_disk: bool = False
     # As root, files get this user and group.
     user: tuple[int, int] | None = None
@@ -122,8 +116,6 @@ class Unpacker:
         self._at: tuple[list[str], int] = ([], os.dup(folder))
         self._folders: list[tuple[str, int, int]] = []
         self._written: set[int] = set()
-        # The names of those files that `UnpackOptions.names` has changed, for their hard links.
-        self._renamed: dict[str, str] = {}
 
     def unpack(self, archive: IO[bytes], on_progress: Callable[[int], None] = lambda count: None) -> None:
         """Read the archive to its end; `on_progress` hears the number of bytes of each chunk. Fault if it is broken."""
@@ -169,6 +161,8 @@ class Unpacker:
                 raise _build_archive_error("an entry has no name")
             elif info.isreg() or info.issym() or info.islnk():
                 self._install_entry(tar, info, steps, on_progress)
+            elif RETRACTION in info.pax_headers:
+                self._retract_file(steps)
             else:
                 self._on_special_file(f"{format_file_name(path)} {NO_CONTENT}")
         except OSError as error:
@@ -191,25 +185,26 @@ class Unpacker:
             elif reason := self._create_link(info, arrival, len(steps) - 1 - bool(self._name)):
                 self._leave_out(f"{format_file_name(arrival.path)} {reason}")
                 return
-            if name := self._rules.names(arrival):
-                if self._rules.on_change and _would_change(arrival, name):
-                    self._rules.on_change("/".join([*steps[:-1], name]))
-                os.rename(arrival.new, name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
-                self.files += 1
-                left_over = info.islnk()  # a rename to another name of the same file does nothing
-            if name != arrival.name:
-                self._renamed[arrival.path] = name
+            os.rename(arrival.new, arrival.name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
+            self.files += 1
+            left_over = info.islnk()  # a rename to another name of the same file does nothing
         finally:
             if left_over:
                 with suppress(FileNotFoundError):
                     os.unlink(arrival.new, dir_fd=arrival.folder)
+
+    def _retract_file(self, steps: list[str]) -> None:
+        """Delete a file of this archive that its sender has found to be damaged. The sender says so itself."""
+        folder = self._enter(steps[:-1])
+        if (status := os.lstat(steps[-1], dir_fd=folder)).st_ino in self._written:
+            os.unlink(steps[-1], dir_fd=folder)
+            self.files, self.bytes = self.files - 1, self.bytes - status.st_size
 
     def _create_link(self, info: tarfile.TarInfo, arrival: StagedFile, depth: int) -> str:
         """Make a link or a further name of a file. Return why it stays behind, if it does."""
         to = info.linkname
         if info.islnk():
             *above, first = self._split_path(to) or [""]
-            first = self._renamed.get("/".join([*above, first])) or first
             source = self._open_folders(above)
             try:
                 status = None
@@ -280,13 +275,8 @@ class Unpacker:
         if size < 0:
             raise _build_archive_error(f"{format_file_name(arrival.path)} has the size {size}")
         self._rules.space.require(size, arrival.folder, format_file_name(arrival.name))
-        if self._rules.spares_disk and (disk := os.fstatvfs(arrival.folder)).f_blocks:
-            free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
-            if size > free:
-                detail = f"it has {size:,} bytes, and the disk has space for {max(free, 0):,}"
-                raise FileOperationError(
-                    "no_room", f"{format_file_name(arrival.name)} does not fit: {detail}"
-                )
+        if self._rules.spares_disk:
+            require_spare_disk(os.fstatvfs(arrival.folder), size, format_file_name(arrival.name))
 
     def _count_entry(self) -> None:
         self._entries += 1
@@ -330,18 +320,12 @@ class Unpacker:
         name = steps[-1]
         try:
             return os.open(name, FOLDER, dir_fd=above)
-        except NotADirectoryError:
-            if not (self._rules.replaces_links and stat.S_ISLNK(os.lstat(name, dir_fd=above).st_mode)):
-                raise
-            os.unlink(name, dir_fd=above)
         except FileNotFoundError:
             pass
         if not is_in_archive:  # one entry can ask for many folders
             self._count_entry()
         self._rules.space.take_entry(above, format_file_name(name))
         os.mkdir(name, 0o755, dir_fd=above)
-        if self._rules.on_change:
-            self._rules.on_change("/".join(steps))
         if self._is_root:
             status = os.fstat(above)
             os.chown(name, status.st_uid, status.st_gid, dir_fd=above, follow_symlinks=False)
@@ -379,14 +363,12 @@ def unpack_into_tree(
     return {"files": unpacker.files, "bytes": unpacker.bytes}
 
 
-def _would_change(arrival: StagedFile, name: str) -> bool:
-    new = os.lstat(arrival.new, dir_fd=arrival.folder)
-    try:
-        old = os.lstat(name, dir_fd=arrival.folder)
-    except FileNotFoundError:
-        return True
-    # Some archives have only whole seconds.
-    return (old.st_size, old.st_mtime_ns // NS) != (new.st_size, new.st_mtime_ns // NS)
+def require_spare_disk(disk: os.statvfs_result, size: int, name: str) -> None:
+    """Raise FileOperationError if so many bytes would fill a disk."""
+    free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
+    if size and disk.f_blocks and size > free:
+        detail = f"it has {size:,} bytes, and the disk has space for {max(free, 0):,}"
+        raise FileOperationError("no_room", f"{name} does not fit: {detail}")
 
 
 def _read_mtime_ns(info: tarfile.TarInfo) -> int:

@@ -40,7 +40,9 @@ from deployments.spec.formats.selection.model import (
     SelectionRequest,
 )
 
-TOOLING_NAMES: Final = frozenset({".git", ".venv", "__pycache__"})
+# Downloads of results keep their own files there, and those that they have moved aside.
+RESULTS_FOLDER: Final = ".dms-results"
+TOOLING_NAMES: Final = frozenset({".git", ".venv", "__pycache__", RESULTS_FOLDER})
 ENVIRONMENT_MARKERS: Final = frozenset({"pyvenv.cfg", "conda-meta"})
 # UTF-16 has null bytes, and a carriage return alone ends no line for Docker.
 _UNREADABLE_FOR_DOCKER: Final = re.compile(rb"\0|\r[^\r\n]")

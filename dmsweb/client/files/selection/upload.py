@@ -12,7 +12,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.selection.model import Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
-from dmsweb.client.files.selection.download_history import load_results
+from dmsweb.client.files.selection.download_history import load_results, open_download_history
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.named_paths import (
     add_link_targets,
@@ -89,7 +89,16 @@ def select_upload(session: SiteSession, folder: Path, options: UploadOptions) ->
             f"the command names {format_file_name(path)}, which stays at home",
             f"{format_include_options(folder, [path])} sends it",
         )
+    _mark_sent_results(session, folder, selection)
     return SelectedUpload(folder, selection, options)
+
+
+def _mark_sent_results(session: SiteSession, folder: Path, selection: Selection) -> None:
+    if paths := load_results(session.home, folder).keys() & selection.sent.keys():
+        top = folder.resolve()
+        with open_download_history(session.home, session.output) as history:
+            for path in paths:
+                history.mark_as_input(top / path)
 
 
 def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Selection:

@@ -17,7 +17,7 @@ from deployments.access.logs.text import build_broken_notice
 from deployments.spec.formats.results import AttemptResults, Omission
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.run.watch import RunWatcher
-from dmsweb.client.files.results import ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.home import Home
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.require import ROOT

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,7 +12,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import print_result_hints
-from dmsweb.client.files.results import ResultMapping, ResultsDownloader
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.home import Home
 from tests.support.archives import TIME, make_archive
 
@@ -44,7 +44,7 @@ def awaited(wanted: str, *entries: str) -> ResultsDownloader:
 
 def brought(results: ResultsDownloader) -> tuple[bool, bool]:
     """Return whether all has come, and whether the site's copy may go."""
-    return results.download("0123abcd", "x"), results.confirm_saved()
+    return results.download("0123abcd", "x"), results.is_all_saved
 
 
 @pytest.fixture(autouse=True)
@@ -54,23 +54,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path / "project")
 
 
-@pytest.mark.parametrize(
-    "entries", [["out>../outside"], ["out/", "out/link>../../outside"], ["out/", "out/link>/"]]
-)
-def test_symlink_pointing_outside_the_folder_is_skipped(
-    entries: list[str], capfd: pytest.CaptureFixture[str]
-) -> None:
-    assert brought(awaited("out", *entries)) == (False, False)
-    assert "leads out of the folder" in capfd.readouterr().err
-    assert not [path for path in Path().rglob("*") if path.is_symlink()]
-
-
 def test_results_are_never_written_through_an_existing_symlink(tmp_path: Path) -> None:
-    Path("out").mkdir()
-    for name in ("link", "file"):
-        Path("out", name).symlink_to(tmp_path / "outside")
-    assert brought(awaited("out", "out/", "out/link/f", "out/file")) == (True, True)
-    assert brought(awaited("out", "out/", "out/../f")) == (False, False)
     Path("way").symlink_to(tmp_path / "outside")
     for wanted in ("/way", "way/out"):
         with pytest.raises(Refusal, match="through a link"):
@@ -87,30 +71,6 @@ def test_devices_pipes_and_setuid_bits_are_not_extracted(capfd: pytest.CaptureFi
         "left out: out/null is no file, folder or link",
         r"left out: 'out/\x1b]0;x\ndms' is no file, folder or link",
     ]
-
-
-def test_locally_changed_file_is_not_overwritten(capfd: pytest.CaptureFixture[str]) -> None:
-    Path("out").mkdir()
-    for name in ("old", "edited", "uploaded"):
-        Path("out", name).write_text("before")
-    os.utime("out/uploaded", (TIME, TIME))
-    names = ("old=result", "edited=result", "added=result", "same=result", "uploaded=before")
-    results = awaited("out", "out/", *(f"out/{name}" for name in names))
-    for name in ("edited", "added", "uploaded"):
-        Path("out", name).write_text("my work")
-    Path("out/same").write_text("result")
-    assert brought(results) == (False, True)
-    assert {path.name: path.read_text() for path in Path("out").iterdir()} == {
-        **dict.fromkeys(("edited", "added", "uploaded"), "my work"),
-        **dict.fromkeys(("old", "same", "edited.0123abcd", "added.0123abcd"), "result"),
-    }
-    assert "out/edited has changed here meanwhile and stays" in capfd.readouterr().err
-
-
-def test_results_stay_on_the_site_if_a_local_file_blocks_their_path() -> None:
-    Path("out").write_text("in the way")
-    assert brought(awaited("out", "out/", "out/model=weights")) == (False, False)
-    assert Path("out").read_text() == "in the way"
 
 
 def test_result_file_is_renamed_as_mapped_and_missing_results_are_reported(

@@ -22,7 +22,7 @@ from deployments.operations.array.rules.tasks import ArrayTaskSet
 from dmsweb.client import Client, Dependency, Job, JobArray, Refusal, RunOptions
 from dmsweb.client.arguments import format_grid, format_indices
 from dmsweb.client.errors import SiteRefusal
-from dmsweb.client.files.results import ResultMapping
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import os
 import random
-import tarfile
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +18,6 @@ from deployments.spec.formats.selection.model import Selection
 from dmsweb.backup.archive import BackupManifest, write_backup_archive
 from dmsweb.cli.common.output import Output
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.results import open_local_root, remember_results
 from dmsweb.client.files.selection.complete import (
     require_credentials_of_build,
     select_build_context,
@@ -29,8 +26,8 @@ from dmsweb.client.files.selection.complete import (
 from dmsweb.client.files.selection.upload import UploadOptions, select_upload
 from dmsweb.client.volumes.selection import read_exclusions
 from dmsweb.home import Home
+from tests.support.downloads import download_archive
 from tests.support.folders import list_sent_files, write_files
-from workers.storage.browse.unpacker import unpack_into_tree
 
 Capture = pytest.CaptureFixture[str]
 PATTERNS = "secret.txt\ncafé\ndata/raw\n"
@@ -55,17 +52,10 @@ def send(top: Path, **options: Any) -> set[str]:
     return {path for path in list_sent_files(top, selection) if not path.endswith("ignore")}
 
 
-def download(top: Path, files: dict[str, str], place: str, mtime: int = 1_700_000_000) -> None:
-    """Unpack results into the folder `top`, as a download to `place` does."""
-    archive = io.BytesIO()
-    with tarfile.open(fileobj=archive, mode="w") as tar:
-        for name, text in files.items():
-            info = tarfile.TarInfo(name)
-            info.size, info.mtime = len(text), mtime
-            tar.addfile(info, io.BytesIO(text.encode()))
-    archive.seek(0)
-    with remember_results(make_session(top), top, top / place) as rules:
-        unpack_into_tree(open_local_root(), str(top), archive, rules, pytest.fail)
+def download(top: Path, files: dict[str, str], place: str) -> None:
+    """Bring results to a place in the folder `top`."""
+    entries = [f"results/{os.path.relpath(name, place)}={text}" for name, text in files.items()]
+    download_archive(make_session(top), top / place, *entries)
 
 
 @pytest.mark.parametrize(
@@ -202,8 +192,7 @@ def test_results_stay_at_home_unless_an_argument_reaches_into_them(top: Path) ->
 
 def test_own_files_among_the_results_travel(top: Path) -> None:
     write_files(top, {"train.py": "code"})
-    os.utime(top / "train.py", (5.5, 5.5))
-    download(top, {"train.py": "code", "out/model": "m", "out/settings": "s"}, ".", mtime=5)
+    download(top, {"train.py": "code", "out/model": "m", "out/settings": "s"}, ".")
     write_files(top, {"out/settings": "edited", "out/notes": ""})
     assert send(top, command=["--output_dir", "out"]) == {"train.py", "out/settings", "out/notes"}
 

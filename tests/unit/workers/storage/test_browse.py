@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tarfile
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -178,6 +179,32 @@ def test_a_file_that_shrinks_while_it_is_copied_replaces_nothing(tmp_path: Path)
     with pytest.raises(FileOperationError, match="broken"):
         unpacked(tree(tmp_path), "/target", io.BytesIO(b"".join(sent)))
     assert (tmp_path / "target").read_text() == "the only copy"
+
+
+def test_copy_of_a_job_has_only_finished_files(tmp_path: Path) -> None:
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/a-rewritten.pt").write_bytes(b"1" * 600_000)
+    (tmp_path / "out/closed.pt").write_bytes(b"\0")
+    left_out: list[str] = []
+    with ExitStack() as writers:
+        for name, data in {
+            "last.pt": b"\0\n",
+            "half.json": b"{",
+            "table.csv": b"1,2\n",
+            "a.log": b"x",
+        }.items():
+            writers.enter_context((tmp_path / "out" / name).open("wb", buffering=0)).write(data)
+        _, chunks = pack_tree_path(tree(tmp_path), "/out", left_out.append, settle_s=0.02)
+        sent = [next(chunks) for _ in range(3)]
+        (tmp_path / "out/a-rewritten.pt").write_bytes(b"2" * 600_001)
+        sent.extend(chunks)
+    assert unpacked(tree(tmp_path), "/copy", io.BytesIO(b"".join(sent)))["files"] == 3
+    assert sorted(path.name for path in (tmp_path / "copy").iterdir()) == ["a.log", "closed.pt", "table.csv"]
+    assert left_out == [
+        "out/a-rewritten.pt changed while it was read; try again",
+        "out/half.json is still being written; try again later",
+        "out/last.pt is still being written; try again later",
+    ]
 
 
 def test_file_program_runs_standalone_from_its_source_text(folder: Path) -> None:

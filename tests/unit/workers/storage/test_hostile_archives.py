@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from deployments.spec.formats.archives import END, InvalidArchiveError, sanitize_archive
-from dmsweb.client.files.results import FROM_WORKLOAD
+from dmsweb.cli.files.copy import FROM_SERVICE
 from tests.support.archives import make_archive
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import unpack_into_tree
@@ -28,7 +28,7 @@ def unpack(folder: Path, archive: io.BytesIO, only: str = "", **rules: Any) -> l
     """Unpack as `cp` does, and return what was left out."""
     left_out: list[str] = []
     with Tree(os.open(folder, FOLDER)) as tree:
-        unpack_into_tree(tree, "/", archive, replace(FROM_WORKLOAD, **rules), left_out.append, only=only)
+        unpack_into_tree(tree, "/", archive, replace(FROM_SERVICE, **rules), left_out.append, only=only)
     return left_out
 
 

@@ -1,0 +1,75 @@
+"""Recognizes the files with which another machine could run code on this one, or change what leaves it.
+
+Names are compared in lower case, because many file systems do so.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE
+from deployments.spec.formats.selection.credentials import (
+    CONTENT_READ_BYTES,
+    has_credential_content,
+    is_credential_path,
+    needs_content_check,
+)
+from deployments.spec.formats.selection.gitignore import GITIGNORE
+from deployments.spec.formats.selection.select import ENVIRONMENT_MARKERS, TOOLING_NAMES
+
+_PROTECTED_NAMES: Final = TOOLING_NAMES | ENVIRONMENT_MARKERS | {GITIGNORE, DMSIGNORE, ".gitattributes"}
+_PACKAGE_FOLDERS: Final = frozenset({"node_modules", "site-packages", "__pypackages__"})
+# `.pth` is missing on purpose: outside of an environment, such a file is a checkpoint of PyTorch.
+_CODE_NAME: Final = re.compile(
+    r".*\.(py[cwix]?|ipynb|so|dylib|dll|pyd|exe|(ba|z|k|c)?sh|fish|bat|cmd|ps1|[cm]?[jt]sx?|rb|pl|lua|r|jl|go|rs"
+    r"|java|php|c|cc|cpp|cuh?|h|hpp|mk|cmake|nix|toml|lock|dockerfile|code-workspace|desktop)"
+    r"|(gnu)?makefile|justfile|snakefile|pipfile|(docker|container)file.*|cmakelists\.txt|package(-lock)?\.json"
+    r"|(requirements|constraints).*\.(txt|in)|(setup|pytest|tox|mypy)\.(cfg|ini)"
+    r"|((docker-)?compose.*|environment|dvc)\.ya?ml",
+    re.DOTALL,
+)
+_SETTINGS_NAME: Final = re.compile(r".*\.(ya?ml|cfg|ini|conf|gin|jsonnet)|.*config.*\.json", re.DOTALL)
+# Python and pytest load these from any folder of a project, without being told its name.
+_AUTOLOADED_NAME: Final = re.compile(r"__init__\..*|(conftest|test_.*|.*_test)\.py", re.DOTALL)
+# A folder of such a name joins the installed packages, even without an `__init__.py`.
+NAMESPACE_PACKAGES: Final = frozenset(
+    {"azure", "backports", "google", "jaraco", "mpl_toolkits", "nvidia", "opentelemetry", "ruamel", "zope"}
+)
+
+
+def is_protected_name(path: Path) -> bool:
+    """Say whether the name is that of a repository, an environment, a credential or an ignore file."""
+    name = path.name.lower()
+    return name in _PROTECTED_NAMES or name.endswith(DOCKERIGNORE) or is_credential_path(path.as_posix())
+
+
+def is_project_tooling(name: str, *, is_at_top: bool) -> bool:
+    """Say whether the tools in a project read this entry: editors, CI and shells read the hidden ones at its top."""
+    return name.lower() in _PACKAGE_FOLDERS or (is_at_top and name.startswith("."))
+
+
+def is_environment(folder: Path) -> bool:
+    return any(os.path.lexists(folder / marker) for marker in ENVIRONMENT_MARKERS)
+
+
+def contains_credential(file: Path) -> bool:
+    """Say whether a regular file with an ambiguous name, such as `server.key`, is a credential."""
+    if not needs_content_check(file.as_posix()):
+        return False
+    with file.open("rb") as content:
+        return has_credential_content(content.read(CONTENT_READ_BYTES))
+
+
+def is_code_name(name: str) -> bool:
+    return bool(_CODE_NAME.fullmatch(name.lower()))
+
+
+def is_settings_name(name: str) -> bool:
+    return bool(_SETTINGS_NAME.fullmatch(name.lower()))
+
+
+def is_autoloaded_name(name: str) -> bool:
+    return bool(_AUTOLOADED_NAME.fullmatch(name.lower()))

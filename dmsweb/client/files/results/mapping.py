@@ -1,0 +1,63 @@
+"""Maps a path of a job's results to its place on this machine."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from capabilities.rules.refusal import Refusal
+from workers.storage.browse.tree import format_file_name
+
+
+@dataclass(frozen=True, slots=True)
+class ResultMapping:
+    """A file or folder of the allocation, and the place that it gets here. `chosen`: the caller has named the place."""
+
+    path: str
+    here: Path
+    chosen: bool = True
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read PATH[:HERE]. Without HERE, a relative path is the same on both sides; of others the last name counts."""
+        path, _, here = text.partition(":")
+        path = path.rstrip("/") or path
+        return cls(path, Path(here or _derive_local_path(path)).expanduser(), bool(here))
+
+    @classmethod
+    def for_folder(cls, path: str, folder: Path) -> Self:
+        """Return the place that `parse` gives a path without HERE, but below `folder`."""
+        path = path.rstrip("/") or path
+        return cls(path, folder / make_safe_relative_path(_derive_local_path(path)), chosen=False)
+
+    def format_option(self) -> str:
+        """Return the option for a shell that brings this result to the same place from any working directory."""
+        value = self.path
+        with suppress(Refusal):  # then the download refuses the link, too
+            value = f"{self.path}:{self.resolve_destination()}"
+        return f"--results {shlex.quote(value)}"
+
+    def resolve_destination(self) -> Path:
+        """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
+        real_path = Path(os.path.realpath(self.here))
+        plain = Path(os.path.abspath(self.here))  # noqa: PTH100 - resolve() follows links
+        if not self.chosen and real_path != plain and not real_path.is_relative_to(Path.cwd()):
+            raise Refusal(
+                "link_in_the_way",
+                f"{self.here} leads through a link to {format_file_name(str(real_path))}",
+                hint=f"remove the link, or name the place: --results {self.path}:PLACE",
+            )
+        return real_path
+
+
+def _derive_local_path(path: str) -> str:
+    return path.rpartition("/")[2] if path.startswith("/") else path
+
+
+def make_safe_relative_path(path: str) -> Path:
+    """Return a relative path that cannot lead upwards: somebody else may have written the ensemble."""
+    return Path(*(part for part in path.split("/") if part not in ("", ".", "..")))

@@ -1,0 +1,385 @@
+"""Moves a staged download to its place. No file of this machine is lost, and no code is planted on it.
+
+| a result meets | then |
+|---|---|
+| the same content | nothing changes |
+| a repository, an environment, a credential or an ignore file | the result is withheld |
+| a source file, or a file that was edited since the command began | the result arrives beside it |
+| any other file | that file is moved aside, unless the result begins with all of it, as a log does |
+
+What another run has left in a folder that receives results is moved aside, too.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+import posixpath
+import shutil
+import stat
+import tempfile
+from collections.abc import Iterator, Set
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from pathlib import Path
+
+from deployments.spec.formats.selection.gitignore import GitScope
+from dmsweb.client.files.results import file_kinds
+from dmsweb.client.files.results.staging import EARLIER, WITHHELD, StagingArea, iter_tree
+from dmsweb.client.files.selection.download_history import DownloadHistory
+from dmsweb.client.files.selection.git import load_top_scope
+from dmsweb.client.script.project import is_personal_folder
+from dmsweb.client.single_task import FOLDER
+from workers.storage.browse.tree import CHUNK_BYTES
+
+# A name keeps so many bytes before the mark of its job.
+_MARKED_NAME_MAX_BYTES = 240
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """Where a download comes from. `path` is absolute, and `run` names an attempt of an allocation.
+
+    `uploaded` has the folders, and the unchanged files, that the job got with its upload; None if that is unknown.
+    Their paths begin at `path`, which is the empty one.
+    """
+
+    job_id: str
+    run: str
+    path: str
+    uploaded: Set[str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The resolved place of a download.
+
+    Files that were changed here after `began_at` stay where they are. A `cp` has no such time: it replaces what it
+    is told to, and leaves all files alone whose origin it does not know.
+    """
+
+    place: Path
+    began_at: float = math.inf
+
+    def is_project(self, source_path: str) -> bool:
+        """Say whether the results go among a person's own files, and not into a folder for results."""
+        return self.place.is_dir() and (
+            source_path in (FOLDER, "/")
+            or Path.cwd().is_relative_to(self.place)
+            or is_personal_folder(self.place)
+            or os.path.lexists(self.place / ".git")
+        )
+
+    def choose_staging_base(self, source_path: str) -> Path:
+        """Return the folder in which the download is staged, and files are moved aside."""
+        place, parent = self.place, self.place.parent
+        is_parent_usable = os.access(parent, os.W_OK) and not place.is_mount()
+        if self.is_project(source_path) or (place.is_dir() and not is_parent_usable):
+            return place
+        return parent
+
+
+@dataclass(slots=True)
+class PlacementReport:
+    """The exceptions of one placement. The `edited` and `beside` pairs are a local path and its result's."""
+
+    moved_count: int = 0
+    earlier_folder: Path | None = None
+    withheld: list[Path] = field(default_factory=list)
+    withheld_folder: Path | None = None
+    edited: list[tuple[Path, Path]] = field(default_factory=list)
+    beside: list[tuple[Path, Path]] = field(default_factory=list)
+    foreign_links: list[tuple[Path, str]] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class _TopFolder:
+    """A folder that holds one run: the destination, or a folder at the top of a project.
+
+    `is_downloaded`: a download has made it. `is_job_made`: the job has made it, under this very name.
+    """
+
+    path: Path
+    is_downloaded: bool
+    is_job_made: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _Arrival:
+    """A staged file, link or folder, with its place and its path in the download."""
+
+    staged: Path
+    place: Path
+    path: str
+    top: _TopFolder | None = None
+
+
+class ResultsPlacer:
+    """Places one download. The caller holds the lock of the staging area's base."""
+
+    def __init__(
+        self, area: StagingArea, origin: Origin, destination: Destination, history: DownloadHistory
+    ) -> None:
+        self.report = PlacementReport()
+        self._area, self._origin, self._destination, self._history = area, origin, destination, history
+        self._is_project = destination.is_project(origin.path)
+
+    def place_all(self) -> None:
+        """Raises OSError. Each file is then either at its old place or at its new one."""
+        root = _Arrival(self._area.root, self._destination.place, "")
+        if root.staged.is_symlink():  # the other side follows a link that is asked for
+            self.report.foreign_links.append((root.place, str(root.staged.readlink())))
+        elif root.staged.is_dir():
+            self._prepare_tree()
+            folders = [root]
+            while folders:
+                folders += self._place_folder(folders.pop())
+        elif root.staged.exists():
+            self._place_file(root)
+
+    # Links
+
+    def _prepare_tree(self) -> None:
+        """Open the staged folders to their owner, and apply the rule for links."""
+        root = self._area.root
+        root.chmod(root.stat().st_mode | stat.S_IRWXU)
+        for entry in iter_tree(root):
+            if entry.is_symlink():
+                self._make_link_relative(Path(entry.path))
+            elif entry.is_dir():
+                Path(entry.path).chmod(entry.stat().st_mode | stat.S_IRWXU)
+
+    def _make_link_relative(self, link: Path) -> None:
+        """Keep a link that points into the download, and drop any other."""
+        path, target, place = link.relative_to(self._area.root), str(link.readlink()), self._destination.place
+        folder = posixpath.join(self._origin.path, path.parent)
+        inside = Path(posixpath.relpath(posixpath.join(folder, target), self._origin.path))
+        changed_ns = link.lstat().st_mtime_ns
+        link.unlink()
+        if (
+            inside.parts[:1] == ("..",)
+            or any(map(file_kinds.is_protected_name, (inside, *inside.parents)))
+            or not Path(os.path.realpath(place / inside)).is_relative_to(
+                place
+            )  # behind a link of this machine
+        ):
+            self.report.foreign_links.append((place / path, target))
+            return
+        link.symlink_to(os.path.relpath(place / inside, place / path.parent))
+        os.utime(link, ns=(changed_ns, changed_ns), follow_symlinks=False)
+
+    # Folders
+
+    def _place_folder(self, folder: _Arrival) -> Iterator[_Arrival]:
+        """Place the files of a folder, and yield its subfolders."""
+        place, top = self._clear_way_for_folder(folder), folder.top
+        is_new = not os.path.lexists(place)
+        if is_new:
+            place.mkdir(stat.S_IMODE(folder.staged.stat().st_mode))
+        if top is None and (folder.path or not self._is_project):
+            top = self._describe_top_folder(folder, place, is_new=is_new)
+            if not is_new and any(not entry.is_dir() for entry in iter_tree(folder.staged)):
+                self._move_other_runs_aside(folder.staged, top)
+        if is_new:
+            self._history.record(place, top.path if top else place, self._origin.run)
+        for name in sorted(os.listdir(folder.staged)):  # noqa: PTH208 - names need less memory than paths
+            child = _Arrival(folder.staged / name, place / name, posixpath.join(folder.path, name), top)
+            if self._is_protected(child):
+                self._withhold(child)
+            elif _is_folder(child.staged):
+                yield child
+            else:
+                self._place_file(child)
+
+    def _clear_way_for_folder(self, folder: _Arrival) -> Path:
+        """Return the place of a folder. Nothing is written through a link, which may lead anywhere."""
+        place = folder.place
+        if _is_folder(place) or not os.path.lexists(place):
+            return place
+        if self._history.find(place) is None:
+            place = self._mark_name(place)
+            self.report.beside.append((folder.place, place))
+        if os.path.lexists(place) and not _is_folder(place):
+            self._move_aside(place)
+        return place
+
+    def _describe_top_folder(self, folder: _Arrival, place: Path, *, is_new: bool) -> _TopFolder:
+        uploaded, name = self._origin.uploaded, posixpath.basename(folder.path or self._origin.path)
+        is_in_home = self._is_project and is_personal_folder(self._destination.place)
+        return _TopFolder(
+            place,
+            is_downloaded=is_new or self._history.find(place) is not None,
+            is_job_made=uploaded is not None
+            and folder.path not in uploaded
+            and name == place.name
+            and not is_in_home,
+        )
+
+    def _move_other_runs_aside(self, staged: Path, top: _TopFolder) -> None:
+        """Move aside what the download lacks, and what another run has left."""
+        folders, emptied = [top.path], set[Path]()
+        while folders:
+            for place in sorted(folders.pop().iterdir()):
+                if file_kinds.is_protected_name(place):
+                    continue
+                if _is_folder(place):
+                    if not (file_kinds.is_environment(place) or os.path.lexists(place / ".git")):
+                        folders.append(place)
+                elif not os.path.lexists(staged / place.relative_to(top.path)) and self._is_of_other_run(
+                    place, top
+                ):
+                    self._move_aside(place)
+                    emptied.update(place.relative_to(top.path).parents[:-1])
+        for path in sorted(emptied, reverse=True):  # an empty checkpoint-300 would mislead a trainer, too
+            with suppress(OSError):
+                (top.path / path).rmdir()
+
+    def _is_of_other_run(self, place: Path, top: _TopFolder) -> bool:
+        record = self._history.find(place)
+        if record and record.run == self._origin.run:
+            return False
+        if record and record.run and top.path.is_relative_to(record.top):
+            return not self._is_tracked(place)
+        # It may be from a run on this machine, unless the job has got the folder with its upload.
+        return (
+            top.is_job_made
+            and self._destination.began_at != math.inf
+            and (record is not None or not (self._is_edited(place) or file_kinds.is_code_name(place.name)))
+            and not self._is_tracked(place)
+            and not self._is_local_credential(place)
+        )
+
+    # Files
+
+    def _place_file(self, file: _Arrival) -> None:
+        place, marked = file.place, self._mark_name(file.place)
+        if not os.path.lexists(place):
+            if self._is_planted_code(file):
+                self.report.beside.append((place, marked))
+                place = marked
+        elif _is_folder(place) or self._history.find(place) is None:
+            if _has_same_content(file.staged, place) or self._is_unchanged_upload(file):
+                return
+            if _is_folder(place) or self._is_source_file(file):
+                self.report.beside.append((place, marked))
+                place = marked
+            elif self._is_edited(place):
+                self.report.edited.append((place, marked))
+                place = marked
+        if os.path.lexists(place) and not _begins_with(file.staged, place):
+            self._move_aside(place)
+        _move(file.staged, place)
+        self._history.record(place, file.top.path if file.top else place, self._origin.run)
+
+    def _is_protected(self, arrival: _Arrival) -> bool:
+        staged, place = arrival.staged, arrival.place
+        if file_kinds.is_protected_name(place) or self._is_local_credential(place):
+            return True
+        if self._is_project and file_kinds.is_project_tooling(place.name, is_at_top="/" not in arrival.path):
+            return True
+        return _is_folder(staged) and (file_kinds.is_environment(staged) or file_kinds.is_environment(place))
+
+    def _is_local_credential(self, place: Path) -> bool:
+        return place.is_file() and file_kinds.contains_credential(place) and self._history.find(place) is None
+
+    def _is_planted_code(self, file: _Arrival) -> bool:
+        """Say whether a new file could run unasked, as `torch.py` beside the script would."""
+        if not self._is_project:
+            return False
+        top, name = file.top, file.place.name
+        if top and top.is_downloaded and top.path.name not in file_kinds.NAMESPACE_PACKAGES:
+            return file_kinds.is_autoloaded_name(name)
+        if file.staged.is_symlink():  # it could give a folder with code another name
+            return file_kinds.is_code_name(name) or name in file_kinds.NAMESPACE_PACKAGES
+        return file_kinds.is_code_name(name) or bool(file.staged.stat().st_mode & stat.S_IXUSR)
+
+    def _is_source_file(self, file: _Arrival) -> bool:
+        """Say whether the local file is a part of the person's program. One that was asked for by name is none."""
+        if not file.path:
+            return False
+        name, is_output = file.place.name, file.top and (file.top.is_downloaded or file.top.is_job_made)
+        if file_kinds.is_code_name(name):
+            return True
+        return not is_output and (file_kinds.is_settings_name(name) or _is_script(file.place))
+
+    def _is_unchanged_upload(self, file: _Arrival) -> bool:
+        """Say whether the job only returns what it was given, so that the file here is the newer one."""
+        return self._destination.began_at != math.inf and file.path in (self._origin.uploaded or ())
+
+    def _is_edited(self, place: Path) -> bool:
+        return place.lstat().st_ctime > self._destination.began_at
+
+    def _is_tracked(self, place: Path) -> bool:
+        return self._git.is_tracked(place.relative_to(self._destination.place).as_posix())
+
+    @cached_property
+    def _git(self) -> GitScope:
+        return load_top_scope(self._destination.place)
+
+    def _mark_name(self, place: Path) -> Path:
+        name = os.fsdecode(os.fsencode(place.name)[:_MARKED_NAME_MAX_BYTES])
+        return place.parent / f"{name}.{self._origin.job_id[:8]}"
+
+    def _move_aside(self, place: Path) -> None:
+        report = self.report
+        report.earlier_folder = report.earlier_folder or self._area.create_dated_folder(EARLIER)
+        self._move_into(report.earlier_folder, place, place)
+        report.moved_count += 1
+
+    def _withhold(self, arrival: _Arrival) -> None:
+        if os.path.lexists(arrival.place) and _has_same_content(arrival.staged, arrival.place):
+            return
+        report = self.report
+        report.withheld_folder = report.withheld_folder or self._area.create_dated_folder(WITHHELD)
+        self._move_into(report.withheld_folder, arrival.staged, arrival.place)
+        report.withheld.append(arrival.place)
+
+    def _move_into(self, folder: Path, source: Path, place: Path) -> None:
+        target = folder / place.relative_to(self._area.base)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if os.path.lexists(target):  # the download itself has a file with the marked name
+            target = Path(tempfile.mkdtemp(dir=target.parent), target.name)
+        _move(source, target)
+
+
+def _move(source: Path, target: Path) -> None:
+    try:
+        source.replace(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:  # another file system is mounted inside the destination
+            raise
+        shutil.move(source, target)
+
+
+def _is_folder(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
+
+
+def _is_script(place: Path) -> bool:
+    if not place.is_file():
+        return False
+    with place.open("rb") as file:
+        return file.read(2) == b"#!"
+
+
+def _has_same_content(staged: Path, place: Path) -> bool:
+    return staged.lstat().st_size == place.lstat().st_size and _begins_with(staged, place)
+
+
+def _begins_with(staged: Path, place: Path) -> bool:
+    """Say whether a result has all that the local file has, so that nothing is lost with that file."""
+    new, old = staged.lstat(), place.lstat()
+    if stat.S_ISLNK(new.st_mode) and stat.S_ISLNK(old.st_mode):
+        return staged.readlink() == place.readlink()
+    if not (stat.S_ISREG(new.st_mode) and stat.S_ISREG(old.st_mode)) or new.st_size < old.st_size:
+        return False
+    if os.path.samestat(new, old):
+        return True
+    try:
+        with staged.open("rb") as new_file, place.open("rb") as old_file:
+            blocks = iter(partial(old_file.read, CHUNK_BYTES), b"")
+            return all(block == new_file.read(len(block)) for block in blocks)
+    except PermissionError:
+        return False

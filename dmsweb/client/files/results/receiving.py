@@ -1,0 +1,117 @@
+"""The steps that all downloads of results share: stage, flush, place, and say what has happened."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Final
+
+from dmsweb.client.files.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
+from dmsweb.client.files.results.staging import StagingArea, lock_folder, open_staging_area
+from dmsweb.client.files.selection.download_history import open_download_history
+from dmsweb.client.reporting import Reporter
+from dmsweb.client.session import SiteSession
+from workers.storage.browse.flush import flush_folder
+from workers.storage.browse.tree import FOLDER, Tree, format_file_name
+from workers.storage.browse.unpacker import Unpacker, UnpackOptions
+
+NAMED_MAX: Final = 5
+
+
+@contextmanager
+def stage_download(destination: Destination, source_path: str) -> Iterator[StagingArea]:
+    """Give the space in which a download waits until it is whole."""
+    destination.place.parent.mkdir(parents=True, exist_ok=True)
+    base = destination.choose_staging_base(source_path)
+    with open_staging_area(base, destination.place.name or "root") as area:
+        yield area
+
+
+def stage_archive(
+    area: StagingArea, archive: IO[bytes], output: Reporter, on_progress: Callable[[int], None]
+) -> tuple[dict[str, int], list[str]]:
+    """Unpack the tar archive of one file or folder. Return its totals, and sentences about content that is missing."""
+    missing: list[str] = []
+    with Tree(os.open(area.root.parent, FOLDER)) as above:
+        unpacker = Unpacker(
+            above.root,
+            area.root.name,
+            UnpackOptions(spares_disk=True),
+            missing.append,
+            on_special_file=lambda text: output.log(f"left out: {text}"),
+        )
+        unpacker.unpack(archive, on_progress)
+    return {"files": unpacker.files, "bytes": unpacker.bytes}, missing
+
+
+def place_download(
+    session: SiteSession, area: StagingArea, origin: Origin, destination: Destination
+) -> list[str]:
+    """Move a whole download to its place. Return sentences about the results that an edited file has displaced."""
+    flush_folder(area.root.parent)  # the site may delete its copy next
+    with lock_folder(area.base), open_download_history(session.home, session.output) as history:
+        placer = ResultsPlacer(area, origin, destination, history)
+        try:
+            placer.place_all()
+        finally:
+            _report_placement(session.output, placer.report)
+    _flush_renames(area.base)
+    return [
+        f"{format_local_path(place)} has changed here meanwhile and stays; "
+        f"the result is {format_file_name(result.name)} beside it"
+        for place, result in placer.report.edited
+    ]
+
+
+def _flush_renames(folder: Path) -> None:
+    """A file system's journal has the renames in their order, so the last one brings all to the disk."""
+    with suppress(OSError), Tree(os.open(folder, FOLDER)) as tree:  # not all file systems can flush a folder
+        os.fsync(tree.root)
+
+
+def _report_placement(output: Reporter, report: PlacementReport) -> None:
+    report_foreign_links(output, report.foreign_links)
+    if report.earlier_folder:
+        files = (
+            "1 earlier file was" if report.moved_count == 1 else f"{report.moved_count:,} earlier files were"
+        )
+        output.warn(
+            f"{files} moved to {format_local_path(report.earlier_folder)}",
+            "delete that folder when you no longer need it",
+        )
+    if report.beside:
+        pairs = [
+            f"{format_local_path(place)} as {format_file_name(new.name)}" for place, new in report.beside
+        ]
+        output.warn(
+            f"results arrived under other names: {_join_first(pairs)}",
+            "they could replace your own files or run as your code; read them before you rename them",
+        )
+    if report.withheld_folder:
+        output.warn(
+            f"{_join_first([*map(format_local_path, report.withheld)])} "
+            f"went to {format_local_path(report.withheld_folder)}",
+            "results never write to a repository, an environment, a credential, an ignore file or a tool's settings",
+        )
+
+
+def report_foreign_links(output: Reporter, links: Sequence[tuple[Path, str]]) -> None:
+    """Name the links that point out of a download. They have no content, so nothing has failed."""
+    for place, target in links[:NAMED_MAX]:
+        output.log(
+            f"left out: {format_local_path(place)} is a link that leads out of the results, "
+            f"to {format_file_name(target)}"
+        )
+    if links[NAMED_MAX:]:
+        output.log(f"left out: {len(links) - NAMED_MAX:,} more such links")
+
+
+def _join_first(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMED_MAX:,} more" if names[NAMED_MAX:] else ""
+    return ", ".join(names[:NAMED_MAX]) + more
+
+
+def format_local_path(path: Path) -> str:
+    return format_file_name(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
