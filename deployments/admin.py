@@ -35,7 +35,7 @@ from deployments.models import (
     OwnMachinesRule,
     QueueGroup,
     Quota,
-    ResultsCopy,
+    ResultsVersion,
     Secret,
     ServiceToken,
     Sharing,
@@ -443,11 +443,11 @@ admin.site.unregister(Reservation)
 admin.site.register(Reservation, ReleasableReservationAdmin)
 
 
-@admin.register(ResultsCopy)
-class ResultsCopyAdmin(ReadOnlyAdmin):
-    """Copies of the results of jobs that run on other machines."""
+@admin.register(ResultsVersion)
+class ResultsVersionAdmin(ReadOnlyAdmin):
+    """The stored versions of the results of jobs."""
 
-    list_display = ["allocation_id", "attempt", "taken_at", "size_bytes"]
+    list_display = ["allocation_id", "attempt", "is_final", "taken_at", "size_bytes", "fetched_at"]
     search_fields = ["allocation__id", "digest"]
 
 

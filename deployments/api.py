@@ -48,7 +48,7 @@ from deployments.services.succession import find_succession_status
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.formats.answers import Doubt, GivenPort, PublicPort, Reason
 from deployments.spec.formats.manifest import Manifest
-from deployments.storage.files.api import (
+from deployments.storage.results.api import (
     FILE_PARAMETER,
     RESULTS_PARAMETERS,
     RESULTS_RESPONSES,

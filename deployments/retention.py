@@ -25,7 +25,7 @@ from deployments.models import Allocation
 from deployments.operations.array.services import prune_old_arrays
 from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.files.results_copies import prune_results_copies
+from deployments.storage.results.copies import prune_results_copies
 from deployments.storage.transfer.incoming import prune_incoming_copies
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
@@ -52,8 +52,8 @@ RULES: list[RetentionRule] = [
         only=Q(ended_at__isnull=False),
     ),
     CustomSweepRule(
-        model="deployments.ResultsCopy",
-        why="the last two copies of a job's results; after the job's end, only until they have this age",
+        model="deployments.ResultsVersion",
+        why="the last two copies of a running job's results; after the job's end, only until they have this age",
         by=prune_results_copies,
     ),
     MaxCountRule(

@@ -28,11 +28,11 @@ class WorkersConfig(AppConfig):
         from workers.remote.results import AllocationResults
         from workers.storage.backup.access import ensure_repository
         from workers.storage.backup.volumes.restore import list_snapshot_folder
-        from workers.storage.browse.offline_results import find_offline_results
         from workers.storage.dataset.store import require_original_store
         from workers.storage.files.git import fetch_git_commit
-        from workers.storage.files.snapshots import SiteSnapshots
         from workers.storage.files.store import BundleStore
+        from workers.storage.results.browsing import find_offline_results
+        from workers.storage.results.snapshots import SiteSnapshots
         from workers.storage.site.access import verify_storage_access
         from workers.storage.site.templates import StoredTemplates
         from workers.storage.volume.folders import list_owner_volume_names

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
     from deployments.models import Allocation
     from deployments.spec.formats.bundle import Bundle
     from deployments.storage.files.messages import SnapshotResponse
+    from deployments.storage.results.reader import ResultsReader
     from node.backup.models import Snapshot
     from node.backup.rules.snapshots import SnapshotFile
 
@@ -227,21 +227,15 @@ class FetchedCommit(Protocol):
 
 
 class ResultSource(Protocol):
-    """Finds the results that the attempts of ended allocations have left, in one tar archive."""
+    """Finds the results that the attempts of ended allocations have left."""
 
-    def path(self, allocation: Allocation) -> Path | None:
-        """Return the archive of the newest attempt that has one; None if it is not on this node."""
-
-    def find_attempt_archive(self, allocation: Allocation, attempt: int) -> Path | None:
-        """Return the archive of one attempt of any instance of the allocation; None if it is not on this node."""
-
-    def part(self, path: Path, place: str) -> Iterator[bytes]:
-        """Yield an archive with one file or folder of the archive `path`, by its last name. KeyError: no such."""
+    def open(self, allocation: Allocation, attempt: int | None = None) -> ResultsReader | None:
+        """Return the newest that are on this node, or those of one attempt of any instance. Raise Refusal."""
 
     def awaited(self, allocation: Allocation) -> bool:
         """Say whether the results are still on their way from another node or site.
 
-        Ask this before `path`. In the other order, an archive that arrives in between looks as if there were none.
+        Ask this before `open`. In the other order, results that arrive in between look as if there were none.
         """
 
 
@@ -249,17 +243,10 @@ class OfflineResults(Protocol):
     """The newest results that this site has of a job whose machine is off. They are not the job's final ones."""
 
     @property
-    def taken_at(self) -> datetime: ...
-
-    @property
-    def places(self) -> Mapping[str, str]:
-        """The absolute path of each entry of `results`."""
+    def reader(self) -> ResultsReader: ...
 
     def describe(self) -> str:
         """Return why these are not the job's current files, and how old they are."""
-
-    def pack(self, path: str) -> Iterator[bytes]:
-        """Yield an archive of an absolute path or one of `results`. Reading raises KeyError if it is absent."""
 
     def open(self, command: ExecCommand) -> Terminal:
         """Look at, read or pack a path."""
@@ -278,7 +265,7 @@ class SnapshotSource(Protocol):
         """Return the snapshot of a round, or begin it and respond that it is awaited."""
 
     def read_chunks(self, allocation: Allocation, digest: str, chunks: Iterable[str]) -> Iterator[bytes]:
-        """Yield chunks of the newest snapshot. Raise Refusal if that has another digest."""
+        """Yield chunks of a stored version or of the newest snapshot. Raise Refusal if none has this digest."""
 
 
 class TemplateStore(Protocol):

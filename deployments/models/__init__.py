@@ -36,7 +36,7 @@ from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part
 from deployments.models.sharing import Sharing
 from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
-from deployments.models.storage.results_copy import ResultsCopy
+from deployments.models.storage.results_version import ResultsVersion
 from deployments.models.storage.secret import AllocationSecrets, Secret
 from deployments.models.storage.transfer import Transfer, VolumeBackup
 from deployments.models.subnet import Router, Subnet
@@ -88,7 +88,7 @@ __all__ = [
     "PriceLimit",
     "QueueGroup",
     "Quota",
-    "ResultsCopy",
+    "ResultsVersion",
     "Router",
     "Schedule",
     "ScheduleRun",

@@ -53,7 +53,7 @@ from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
 from deployments.statements.failures import ServiceFailed
 from deployments.statements.lists import split_reasons
-from deployments.storage.files.results_copies import find_offline_results
+from deployments.storage.results.copies import find_offline_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.capability.rules.money import HourlyTotal

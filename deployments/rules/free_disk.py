@@ -15,7 +15,7 @@ from node.machine.rules.quantities import format_byte_size
 class DiskUse:
     """The disk of one running allocation.
 
-    `results_bytes` is the size of its results now, and `archive_bytes` that of the results of its previous attempt.
+    `results_bytes` is the size of its results now, and `stored_bytes` that of the results of its previous attempt.
     `cache_bytes` is the part of `used_bytes` that stands for its cache.
     """
 
@@ -24,17 +24,17 @@ class DiskUse:
     used_bytes: int
     uses_free_disk: bool = False
     results_bytes: int = 0
-    archive_bytes: int = 0
+    stored_bytes: int = 0
     cache_bytes: int = 0
 
     @property
     def copy_bytes(self) -> int:
         """The space that must stay free for copies of its results.
 
-        The end of an attempt copies them into an archive. The next attempt copies them back, and writes an archive of
+        The end of an attempt copies them into the store. The next attempt copies them back, and stores a version of
         its own while the earlier one still exists.
         """
-        return self.results_bytes + max(0, self.results_bytes - self.archive_bytes)
+        return self.results_bytes + max(0, self.results_bytes - self.stored_bytes)
 
     @property
     def excess_bytes(self) -> int:

@@ -143,3 +143,14 @@ class ResultEntriesSkipped(Statement):
 
     def describe(self) -> str:
         return f"the next attempt does not get all entries: {'; '.join(self.left_out)}"
+
+
+@statement("results_await_upgrade")
+class ResultsAwaitUpgrade(Statement):
+    """The site that has a job's results runs a release that cannot send them."""
+
+    service: str
+    machine: str
+
+    def describe(self) -> str:
+        return f"the results of {self.service} wait on {self.machine}, whole, until its site is upgraded"

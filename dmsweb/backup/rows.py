@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +12,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_event_columns
 from deployments.access.logs.text import build_log_notice
-from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsCopy, VmImage
+from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsVersion, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.formats.results import AttemptResults, Omission
@@ -23,15 +23,15 @@ from node.backup.selectors import list_unfinished_backup_runs
 from node.backup.services import read_site_did_column
 from node.models import SiteStorage
 from node.pages.rules.formats import format_count
-from node.volume.person_keys import extract_owner_folder
+from node.volume.person_keys import build_keeper_id, extract_owner_folder
 from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.results import find_results_archive
 from workers.storage.files.store import BundleStore, list_store_folders
+from workers.storage.results.conversion import measure_archives
 from workers.storage.site import attempts
 from workers.storage.site.chunks import list_guest_folders
 from workers.storage.site.objects import reconcile_stored_objects
 from workers.streams.log.files import MISSING
-from workers.streams.log.storage import RESULTS, get_attempt_folder
+from workers.streams.log.storage import get_attempt_folder
 
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
 NO_DATASET: Final = f"its files were {NOT_IN_BACKUP}: publish it again with {DMS} volumes publish"
@@ -58,10 +58,10 @@ def collect_vm_image_files(home: Path) -> dict[str, Path]:
 def collect_uploaded_files(home: Path) -> dict[str, Path]:
     """Return the uploads that deployments need to run again, and the records of the first files of volumes.
 
-    Those of guests are left out: their own sites send them again. So are the copies of running jobs' results, which
-    may be replaced while the backup reads them.
+    Those of guests are left out: their own sites send them again. So are results, which
+    `iter_results_files` has.
     """
-    needed = list_file_digests_in_use(with_results_copies=False) | list_rollback_file_digests()
+    needed = list_file_digests_in_use(with_results=False) | list_rollback_file_digests()
     guests = list_guest_folders()
     paths: list[Path] = []
     for root in (
@@ -73,6 +73,17 @@ def collect_uploaded_files(home: Path) -> dict[str, Path]:
         paths += [path for bundle in bundles for path in BundleStore(root).list_bundle_files(bundle)]
         paths += root.glob("begun/*")
     return {path.relative_to(home).as_posix(): path for path in paths}
+
+
+def iter_results_files(home: Path) -> Iterator[Path]:
+    """Yield the files of the results of ended attempts. Copies of running jobs may be replaced at any moment."""
+    if ResultsVersion._meta.db_table not in connection.introspection.table_names():
+        return  # a backup may come before the migrations
+    versions = ResultsVersion.objects.filter(is_final=True).exclude(digest="")
+    for digest, did, person in versions.values_list(
+        "digest", "allocation__owner__did", "allocation__deployment__person"
+    ):
+        yield from BundleStore.for_owner(home, build_keeper_id(did, person)).list_bundle_files(digest)
 
 
 def list_storage_omissions() -> list[BackupOmission]:
@@ -111,8 +122,7 @@ def mark_rows_without_files(homes: Sequence[Path], *, logs: bool) -> list[Backup
     """
     list_unfinished_backup_runs().delete()  # the backup was made in the middle of one
     of_storages = _compare_storages()
-    _mark_results()
-    _forget_missing_copies(homes)
+    _mark_results(homes)
     if not logs:
         _mark_logs()
     VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
@@ -149,31 +159,27 @@ def _mark_datasets(homes: Sequence[Path]) -> list[BackupOmission]:
     return lost
 
 
-def _mark_results() -> None:
-    events = DeploymentEvent.objects.filter(kind=EventKind.RESULTS).select_related("allocation")
-    for event in events.iterator():
-        row = event.allocation
-        if (
-            row
-            and any(event.data.get("places", ()))
-            and not (attempts.load_stored_attempts(row, RESULTS) or find_results_archive(row))
-        ):
-            explanation = f"they were {NOT_IN_BACKUP}"
-            changed = {
-                **build_event_columns(ResultsNotInBackup(event.statement)),
-                "data": AttemptResults(omissions=(Omission(explanation),)).document(),
-            }
-            DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
-
-
-def _forget_missing_copies(homes: Sequence[Path]) -> None:
-    """Delete the rows of the copies of results whose files are gone, so that no job tries to continue with one."""
-    for copy in ResultsCopy.objects.select_related("allocation__owner"):
-        stores = [BundleStore.for_owner(home, copy.allocation.owner.did) for home in homes]
-        if not any(
-            store.list_bundle_files(copy.digest) or _is_stored(store, copy.digest) for store in stores
-        ):
-            copy.delete()
+def _mark_results(homes: Sequence[Path]) -> None:
+    """Say which final results are gone, and forget such copies, so that no job tries to continue with one."""
+    for version in ResultsVersion.objects.select_related("allocation__owner", "allocation__deployment"):
+        allocation, digest = version.allocation, version.digest
+        stores = [BundleStore.for_owner(home, allocation.storage_owner_key) for home in homes]
+        is_here = digest and any(
+            store.list_bundle_files(digest) or _is_stored(store, digest) for store in stores
+        )
+        if is_here or not any(version.places) or measure_archives(allocation):
+            continue
+        if not version.is_final:
+            version.delete()
+            continue
+        left = AttemptResults(omissions=(Omission(f"they were {NOT_IN_BACKUP}"),), attempt=version.attempt)
+        version.digest, version.size_bytes, version.places = "", 0, []
+        version.omissions = [omission.document() for omission in left.omissions]
+        version.save()
+        for event in allocation.events.filter(kind=EventKind.RESULTS):
+            if event.data.get("attempt", 0) in (0, version.attempt) and any(event.data.get("places", ())):
+                columns = build_event_columns(ResultsNotInBackup(event.statement))
+                DeploymentEvent.objects.filter(pk=event.pk).update(**columns, data=left.document())
 
 
 def _mark_logs() -> None:

@@ -27,7 +27,12 @@ from dmsweb.backup.contents import (
     ExclusionRule,
     scan_backup_contents,
 )
-from dmsweb.backup.rows import collect_uploaded_files, collect_vm_image_files, list_storage_omissions
+from dmsweb.backup.rows import (
+    collect_uploaded_files,
+    collect_vm_image_files,
+    iter_results_files,
+    list_storage_omissions,
+)
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backup.services import read_site_did_column
@@ -82,6 +87,12 @@ def collect_backup_files(
     contents = scan_backup_contents(home.root.resolve(), adding=adding, without=own)
     # The files of an image or an upload never change, so they need no copy.
     uploads = collect_uploaded_files(home.root) if for_repository else {}
+    results = iter_results_files(home.root)
+    if RESULTS in adding:
+        # These are copied first, because a job that continues deletes its earlier version.
+        contents.files.update((path.relative_to(home.root).as_posix(), path) for path in results)
+    elif any(results):
+        contents.record_omission(RESULTS.what, UPLOADS.patterns[0])
     files = _copy_files(contents, folder / "copies") | collect_vm_image_files(home.root) | uploads | files
     held = (VOLUMES.what, UPLOADS.what) if for_repository else ()
     manifest: BackupManifest = {

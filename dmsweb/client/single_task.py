@@ -117,6 +117,8 @@ class SingleTask:
         }
         if self.results:
             allocation["results"] = list(self.results)
+        if self.keeps_changes:
+            allocation["keep_changes"] = FOLDER
         if self.fresh_results:
             allocation["fresh_results"] = True
         if self.move_after:
@@ -135,6 +137,15 @@ class SingleTask:
             "allocations": {SINGLE_JOB_NAME: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
+
+    @property
+    def keeps_changes(self) -> bool:
+        """Whether all that the task writes in its uploaded folder is kept, and not by a volume or `results`."""
+        if not self.has_upload or self.sleep_after or not get_abilities(self.executor).receives_files:
+            return False
+        kept = [posixpath.join(self._resolve_workdir() or FOLDER, path) for path in self.results]
+        kept += (text.split(":")[1] for text in self.volumes if ":" in text)
+        return FOLDER not in map(posixpath.normpath, kept)
 
     def build_upload_options(self, include: Sequence[str]) -> UploadOptions:
         """Return the options for the upload of its folder. Ignored paths that the command names travel, too."""

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import tarfile
-
 import pytest
 
 from deployments.models import Allocation
 from node.models import Onboarding
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from tests.support.results import read_files
+from workers.remote.results import AllocationResults
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.free_disk import enforce_free_disk, measure_results
-from workers.storage.files.results import find_results_archive
 
 __all__ = ["site"]
 pytestmark = pytest.mark.django_db
@@ -45,5 +44,4 @@ def test_job_saves_and_keeps_its_results_when_the_offer_runs_out(site: SteppedSi
     job = get_allocation(deployment, "main")
     assert (job.status, job.reason, job.exit_code) == ("failed", "disk_limit", 0)
     assert "no space is left in the 40 MiB" in job.detail and "copies of its results need 16" in job.detail
-    with tarfile.open(find_results_archive(job)) as archive:
-        assert {"out/model", "out/last"} <= set(archive.getnames())
+    assert {"/out/model", "/out/last"} <= read_files(AllocationResults().open(job)).keys()

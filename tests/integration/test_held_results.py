@@ -20,7 +20,7 @@ from deployments.access.worker_interfaces import ExecCommand
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.storage.files.services import load_recorded_results
+from deployments.storage.results.versions import load_recorded_results
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.support import runner as run
@@ -31,7 +31,7 @@ from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.runner.request import get_allocation_executor
 from workers.storage.browse.tree import CHUNK_BYTES
-from workers.storage.files.results import ResultsWriter
+from workers.storage.results.saving import ResultsWriter
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
@@ -146,7 +146,7 @@ def test_results_are_stored_when_the_engine_answers_again(
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 
     asked: list[bool] = []
-    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.results.saving.PAUSE_S", 0.0)
     with monkeypatch.context() as patch:
         patch.setattr("workers.executors.process.archive.open_sandbox_archive", away)
         row = started(node, executor)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import shutil
 from types import SimpleNamespace
 
 import pytest
@@ -19,14 +20,17 @@ from deployments.models import Allocation
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
 from tests.support import runner
+from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import has_ended, wait_until
 from workers.images.base import REFERENCE
+from workers.remote.results import AllocationResults
 from workers.storage.files.bundle_builder import BundleBuilder
-from workers.storage.files.checkpoints import make_checkpoint
 from workers.storage.files.store import BundleStore
-from workers.streams.log.storage import RESULTS, get_allocation_log_folder, get_attempt_folder
+from workers.storage.results.checkpoints import choose_checkpoint
+from workers.storage.results.store import ResultsStore
+from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
 
 __all__ = ["executor", "node"]
 pytestmark = [
@@ -39,9 +43,9 @@ pytestmark = [
 TRAIN = "mkdir -p out; echo found $(ls out); rm -f out/uploaded; touch out/epoch$(ls out | wc -l); exit 1"
 
 
-def build_job(owner, script=TRAIN, results=("out",), **fields):
+def build_job(owner, script=TRAIN, results=("out",), files=(), **fields):
     builder = BundleBuilder(BundleStore.for_owner(settings.DMS_HOME.root, owner.did))
-    builder.add_file("out/uploaded", b"of an earlier run")
+    builder.add([make_archive("out/uploaded=of an earlier run", *files).read()])
     execution = {
         "type": "docker",
         "image": REFERENCE,
@@ -97,7 +101,8 @@ def test_restored_results_replace_the_upload_and_only_the_newest_are_kept(failed
     assert read_output(start(failed, resume=True)) == "found epoch0"
     job = start(failed, resume=True)
     assert read_output(job) == "found epoch0 epoch1"
-    assert [path.parent.name for path in get_allocation_log_folder(job).glob(f"*/{RESULTS}")] == ["attempt-3"]
+    assert [version.attempt for version in job.results_versions.all()] == [3]
+    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 2  # with the upload
 
 
 def test_job_of_release_0_5_continues_after_the_upgrade(failed):
@@ -105,14 +110,20 @@ def test_job_of_release_0_5_continues_after_the_upgrade(failed):
     for event in failed.events.filter(kind="results"):
         del event.data["attempt"], event.data["paths"]
         event.save()
-    migration = importlib.import_module("deployments.migrations.0072_fill_resume")
-    migration.fill_resume(apps, SimpleNamespace(connection=connection))
+    job = failed.allocations.get()
+    job.results_versions.all().delete()
+    (get_attempt_folder(job, 1) / RESULTS_ARCHIVE).write_bytes(
+        make_archive("work/out/", "work/out/epoch0=").read()
+    )
+    for name in ("0072_fill_resume", "0082_versions_from_events"):
+        for operation in importlib.import_module(f"deployments.migrations.{name}").Migration.operations:
+            operation.code(apps, SimpleNamespace(connection=connection))
     assert read_output(start(failed, resume=True)) == "found epoch0"
 
 
 def test_plain_start_of_a_failed_job_begins_anew_and_keeps_the_earlier_archive(failed):
     job = start(failed)
-    assert read_output(job) == "found uploaded" and (get_attempt_folder(job, 1) / RESULTS).exists()
+    assert read_output(job) == "found uploaded" and AllocationResults().open(job, 1)
 
 
 def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_start(failed):
@@ -124,7 +135,7 @@ def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_st
 
 
 def test_checkpoint_restores_the_results_by_path(failed, node):
-    digest, note = make_checkpoint(failed.allocations.get())
+    digest, note = choose_checkpoint(failed.allocations.get())
     elsewhere = factories.submit_ensemble(
         node, failed.owner, build_job(failed.owner, results=["logs", "out"])
     )
@@ -134,7 +145,8 @@ def test_checkpoint_restores_the_results_by_path(failed, node):
 
 
 def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(failed):
-    (get_attempt_folder(failed.allocations.get(), 1) / RESULTS).unlink()
+    job = failed.allocations.get()
+    shutil.rmtree(ResultsStore.for_job(job).get_bundle_folder(job.results_versions.get().digest))
     assert start(failed, resume=True).reason == "results_incomplete"
     assert read_output(start(failed, resume=False)) == "found uploaded"
 
@@ -149,3 +161,44 @@ def test_start_is_refused_while_only_the_container_has_all_results(node, monkeyp
     with pytest.raises(Refusal, match="are incomplete: 1 file of /work/out is missing"):
         start(deployment, resume=True)
     assert Allocation.objects.get().held_bytes
+
+
+def test_changes_are_kept_and_corrected_uploads_replace_them(node):
+    script = """cat config notes outputs/model 2>/dev/null; echo job >> config; echo job >> notes
+        mkdir -p outputs __pycache__ env/lib; echo weights > outputs/model; ln -sf /work/outputs/model best
+        touch __pycache__/a.pyc env/pyvenv.cfg env/lib/b.py; exit 1"""
+    owner = factories.make_owner()
+
+    def build(config):
+        files = (f"config={config} ", "notes=mine ", "data/", "data/large=" + "x" * 600_000)
+        return build_job(owner, script, results=(), files=files, keep_changes="/work")
+
+    deployment = factories.submit_ensemble(node, owner, build("broken"))
+    reader = AllocationResults().open(run_attempt(deployment))
+    entries = {entry.path: entry for entry in reader.iter_entries(b"work")}
+    assert list(entries) == [b".", b"best", b"config", b"notes", b"outputs", b"outputs/model"]
+    assert entries[b"best"].to == b"outputs/model"
+    assert read_output(apply(deployment, build("fixed"), resume=True)).split() == [
+        "fixed",
+        "mine",
+        "job",
+        "weights",
+    ]
+
+
+def test_restored_checkpoints_keep_their_order_by_change_time(node):
+    script = """[ -d out/step_900 ] && { stat -c '%z %n' out/step_* out/*.pt; exit; }
+        for step in 900 1000 1100; do
+            mkdir out/step_$step; echo > out/step_$step/model; echo > out/$step.pt
+            touch -d "@$((1600000000 + step))" out/step_$step/model out/step_$step out/$step.pt
+        done; exit 1"""
+    owner = factories.make_owner()
+    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
+    run_attempt(deployment)
+    times = {
+        line.split()[-1]: line.split()[:2]
+        for line in read_output(start(deployment, resume=True)).splitlines()
+    }
+    for pattern in ("out/step_{}", "out/{}.pt"):
+        oldest, middle, newest = (times[pattern.format(step)] for step in (900, 1000, 1100))
+        assert oldest < middle < newest

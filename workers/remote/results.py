@@ -1,224 +1,71 @@
-"""Brings the results of ended allocations home, from other nodes of the site and from other sites.
-
-The archive comes in parts and waits beside its place, so that an interrupted copy continues.
-"""
+"""Brings the results of ended allocations home, from other nodes of the site and from other sites."""
 
 from __future__ import annotations
 
-import base64
 import itertools
-import json
 import logging
-import os
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
+import time
+from dataclasses import replace
 from datetime import datetime, timedelta
-from pathlib import Path
-from typing import Any, Protocol
+from functools import partial
+from typing import Final
 
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
-from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
-from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
+from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part, ResultsVersion
 from deployments.models.allocation import END_KNOWN_AT
-from deployments.remote.services.routing import build_instance_reference, load_allocation_site
+from deployments.remote.services.routing import build_instance_reference, load_allocation_site, route_to_site
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.rules.paths import build_allocation_path
-from deployments.spec.formats.archives import END, ArchiveFilter, InvalidArchiveError, open_archive_file
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
-from deployments.spec.formats.results import AttemptResults, Omission, parse_omissions
-from deployments.storage.files.services import load_recorded_results, record_results
-from deployments.storage.files.site_downloads import build_results_changed_refusal
-from node.machine.rules.quantities import format_byte_size
+from deployments.services.timeline import is_on_timeline, record_timeline_event
+from deployments.spec.formats.entries import InvalidBundleError
+from deployments.spec.formats.results import AttemptResults, Omission
+from deployments.statements.results import ResultsAwaitUpgrade
+from deployments.storage.files.messages import ResultsResponse
+from deployments.storage.results.copies import TOO_LARGE, require_copy_space
+from deployments.storage.results.reader import ResultsReader
+from deployments.storage.results.versions import record_results
 from node.models import Peer
-from node.peers.services.sending import PeerRequest, ask_many
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE, enqueue_now
-from node.workers.stopping import raise_if_stopping
 from workers.remote.logs import is_log_pending
+from workers.remote.results_transfer import ResultsTransfer
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.files.results import drop_continued_results, find_results_archive, stream_result_path
-from workers.storage.site import attempts
-from workers.storage.site.access import require_storage_marker, run_storage_operations
-from workers.streams.log.storage import RESULTS, RESULTS_OVER_MARKER, get_attempt_folder, is_attempt_outdated
-from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
-from workers.streams.site_download import read_download, request_download_ticket
-from workers.streams.stream_requests import Results, ResultsVersion
+from workers.storage.results.conversion import CONVERT_ARCHIVES, measure_archives
+from workers.storage.results.finding import (
+    find_attempt_results,
+    find_final_results,
+    find_version_on_worker,
+    has_pending_results,
+)
+from workers.storage.results.saving import drop_continued_results
+from workers.storage.results.store import open_version
 
 logger = logging.getLogger(__name__)
-TEXTS_MAX = DUE_MAX = 1_000
-FETCH_STORED = "workers.tasks.storage.fetch_results"
-
-
-@dataclass(frozen=True, slots=True)
-class ArchiveInfo:
-    """A source has an archive of some size, nothing (without a `version`), or nothing yet (`awaited`)."""
-
-    version: str = ""
-    size: int = 0
-    places: tuple[str, ...] = ()
-    omissions: tuple[Omission, ...] = ()
-    awaited: bool = False
-
-
-class RemoteResultsSource(Protocol):
-    """Another place with the results of an allocation. A call raises Refusal if it does not answer."""
-
-    def fetch_info(self) -> ArchiveInfo:
-        """Say what there is."""
-
-    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
-        """Yield the archive from `offset` on."""
-
-    def record_on_timeline(self, info: ArchiveInfo) -> None:
-        """Make sure that the timeline says what there is."""
-
-
-class SiteResultsSource:
-    """Asks the site that ran the allocation: for a stream, or with several messages at a time."""
-
-    def __init__(self, allocation: Allocation, site: str) -> None:
-        part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
-        self._allocation = allocation
-        self._peer = Peer.objects.filter(did=site).first()
-        self._behavior = build_allocation_path(allocation.deployment_id, "results")
-        self._base_request = build_instance_reference(allocation, part or Part(epoch=0)).wire()
-
-    def fetch_info(self) -> ArchiveInfo:
-        """Ask what there is."""
-        try:
-            response = next(self._request_ranges([(0, 0)]))
-        except Refusal as refusal:
-            if refusal.code != "not_found" or self._peer is None:
-                raise
-            return ArchiveInfo(omissions=(Omission("the site that ran it no longer has its results"),))
-        places = tuple(str(text)[:PATH_MAX] for text in response.get("Places") or ())[:TEXTS_MAX]
-        left_out = tuple(str(text)[:PATH_MAX] for text in response.get("LeftOut") or ())[:TEXTS_MAX]
-        return ArchiveInfo(
-            str(response.get("Version") or ""),
-            int(response.get("Bytes") or 0),
-            places,
-            parse_omissions(left_out, response.get("Omissions")),
-            response.get("Awaited") is True,
-        )
-
-    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
-        """Yield the parts in their order."""
-        messages = self._read_in_messages(info, offset)
-        fits_one_message = info.size - offset <= BUNDLE_CHUNK_BYTES
-        if fits_one_message or self._peer is None:
-            return messages
-        request = {**self._base_request, "Offset": offset, "Bytes": 0}
-        response = request_download_ticket(self._peer, self._behavior, request)
-        if response.payload.get("Version") != info.version:
-            raise build_results_changed_refusal()
-        return read_download(response, fallback=messages)
-
-    def _read_in_messages(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
-        while offset < info.size:
-            ends = min(info.size, offset + NUMBERS.files_asks_at_once * BUNDLE_CHUNK_BYTES)
-            ranges = [
-                (at, min(BUNDLE_CHUNK_BYTES, ends - at)) for at in range(offset, ends, BUNDLE_CHUNK_BYTES)
-            ]
-            for (_, size), response in zip(ranges, self._request_ranges(ranges), strict=True):
-                data = base64.b64decode(str(response.get("Data") or ""))
-                if response.get("Version") != info.version or len(data) != size:
-                    raise build_results_changed_refusal()
-                yield data
-            offset = ends
-
-    def record_on_timeline(self, info: ArchiveInfo) -> None:
-        """Write what the other site has said on this site's timeline."""
-        record_results(self._allocation, AttemptResults(info.size, info.places, info.omissions, sifted=True))
-
-    def _request_ranges(self, ranges: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
-        if self._peer is None:
-            raise Refusal("not_found", "its site is no longer known", status=404)
-        requests = [
-            PeerRequest(self._peer, self._behavior, {**self._base_request, "Offset": offset, "Bytes": size})
-            for offset, size in ranges
-        ]
-        responses = dict(ask_many(requests, timeout_s=NUMBERS.files_answer_s))
-        for request in requests:
-            response = responses[request]
-            if isinstance(response, Refusal):
-                raise response
-            yield response.payload if isinstance(response.payload, dict) else {}
-
-
-class NodeResultsSource:
-    """Asks another node of the site."""
-
-    def __init__(self, allocation: Allocation) -> None:
-        self._allocation = allocation
-
-    def fetch_info(self) -> ArchiveInfo:
-        """Ask what there is."""
-        return ArchiveInfo(
-            *json.loads(request_from_node(self._allocation.node, ResultsVersion(self._allocation.pk)))
-        )
-
-    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
-        """Yield the bytes as they come."""
-        return read_node_stream(self._allocation.node, Results(self._allocation.pk, offset))
-
-    def record_on_timeline(self, info: ArchiveInfo) -> None:
-        """Say what did not come; the other node has written the rest to the same timeline."""
-        if info.omissions:
-            before = load_recorded_results(self._allocation)
-            record_results(self._allocation, replace(before, omissions=before.omissions + info.omissions))
+DUE_MAX: Final = 1_000
+GONE: Final = Omission("the machine that ran it no longer has its results")
 
 
 class AllocationResults:
     """Implements `deployments.access.worker_interfaces.ResultSource`."""
 
-    def path(self, allocation: Allocation) -> Path | None:
-        """Return the archive if it is on this node."""
-        return find_results_archive(allocation)
-
-    def find_attempt_archive(self, allocation: Allocation, attempt: int) -> Path | None:
-        """Return the archive of one attempt if it is on this node."""
-        path = get_attempt_folder(allocation, attempt) / RESULTS
-        return path if path.exists() else None
-
-    def part(self, path: Path, place: str) -> Iterator[bytes]:
-        """Yield an archive with one file or folder of the archive, called by its last name."""
-        return stream_result_path(path, place)
+    def open(self, allocation: Allocation, attempt: int | None = None) -> ResultsReader | None:
+        """Return the reader of the newest ended attempt that this node has, or of one attempt."""
+        version = (
+            find_final_results(allocation) if attempt is None else find_attempt_results(allocation, attempt)
+        )
+        return open_version(version) if version else None
 
     def awaited(self, allocation: Allocation) -> bool:
-        """Say whether the results are still on their way to this node. Large ones in the storage begin theirs."""
-        if (
-            row := attempts.find_unfetched_results(allocation)
-        ) and row.size_bytes > NUMBERS.storage_inline_max_bytes:
-            run_storage_operations(
-                row.storage, [require_storage_marker]
-            )  # nobody shall wait for a storage that is away
-            enqueue_now(FETCH_STORED, allocation.pk, queue=NETWORK_QUEUE)
+        """Say whether the results are still on their way. Large ones of an earlier release begin their conversion."""
+        if sum(measure_archives(allocation).values()) > NUMBERS.storage_inline_max_bytes:
+            enqueue_now(CONVERT_ARCHIVES, allocation.deployment_id, queue=NETWORK_QUEUE)
             return True
         return has_pending_results(allocation, timezone.now())
-
-
-def has_pending_results(allocation: Allocation, now: datetime) -> bool:
-    """Say whether the results of an allocation on another node or site are still on their way."""
-    is_late = (allocation.end_known_at or now) < now - timedelta(seconds=NUMBERS.results_late_s)
-    if (
-        not allocation.parsed_spec.results
-        or not allocation.attempt
-        or allocation.status not in states.ALLOCATION_TERMINAL
-        or not (is_sibling_node(allocation.node) or load_allocation_site(allocation))
-        or (is_late and not allocation.checkpoint_due)
-    ):
-        return False
-    folder = get_attempt_folder(allocation, allocation.attempt)
-    is_local = (folder / RESULTS).exists() or (folder / RESULTS_OVER_MARKER).exists()
-    return not (
-        is_local
-        or is_attempt_outdated(allocation, allocation.attempt)
-        or allocation.attempt in attempts.load_stored_attempts(allocation, RESULTS)
-    )
 
 
 def has_pending_output(allocation: Allocation) -> bool:
@@ -230,102 +77,80 @@ def has_pending_output(allocation: Allocation) -> bool:
 @run_exclusively
 def fetch_if_due(allocation_id: str) -> None:
     """Bring the results of an ended allocation here, unless they are here or there are none. The sweep repeats this."""
-    row = Allocation.objects.select_related("node__identity", "deployment").filter(pk=allocation_id).first()
-    if row is None or not has_pending_results(row, timezone.now()):
+    rows = Allocation.objects.select_related("node__identity", "deployment", "owner")
+    allocation, started_at = rows.filter(pk=allocation_id).first(), time.time()
+    if allocation is None or not has_pending_results(allocation, timezone.now()):
         return
-    site = load_allocation_site(row)
     try:
-        require_free_disk()
-        _fetch(row, SiteResultsSource(row, site) if site else NodeResultsSource(row))
+        if site := load_allocation_site(allocation):
+            _fetch_from_site(allocation, site)
+        elif version := find_version_on_worker(allocation):
+            _fetch_from_worker(allocation, version)
+        drop_continued_results(allocation, started_at)
     except (Refusal, OSError, ValueError, TypeError) as error:  # the last two for a senseless answer
-        logger.info("the results of %s: %s", row.pk, error)
+        logger.info("the results of %s: %s", allocation.pk, error)
 
 
-def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
-    """Copy the archive, if the source has it by now.
+def _fetch_from_site(allocation: Allocation, site: str) -> None:
+    response = request_version(allocation, site)
+    if not response.awaited:
+        left, digest = response.to_record(), response.bundle or ""
+        record_results(allocation, *(_fetch_version(allocation, left, digest) if digest else (left, "")))
 
-    The archive gets its name last. Readers stop waiting then, and they need the paths from the timeline.
-    """
-    info = source.fetch_info()
-    if info.awaited:
-        return
-    folder = get_attempt_folder(allocation, allocation.attempt)
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not info.version:
-        _give_up(folder, source, info)
-        return
-    if info.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
-        message = (
-            f"they have {format_byte_size(info.size)}, "
-            f"and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
+
+def request_version(allocation: Allocation, site: str) -> ResultsResponse:
+    """Ask the site that ran the allocation which results it has left. Raise Refusal if it does not answer."""
+    if not Peer.objects.filter(did=site).exists():
+        raise Refusal("not_found", "its site is no longer known", status=404)
+    part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
+    request = build_instance_reference(allocation, part or Part(epoch=0)).wire()
+    behavior = build_allocation_path(allocation.deployment_id, "results/version")
+    try:
+        response = route_to_site(site, behavior, request, timeout_s=NUMBERS.files_answer_s)
+    except Refusal as refusal:
+        if refusal.code == "not_found":
+            return ResultsResponse.from_record(AttemptResults(omissions=(GONE,)), "")
+        event = ResultsAwaitUpgrade(allocation.name, allocation.node.name)
+        since = allocation.started_at or allocation.created_at
+        if refusal.code == "unknown_behavior" and not is_on_timeline(
+            allocation.deployment, event, since=since
+        ):
+            record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
+        raise
+    return ResultsResponse.model_validate(response.payload, extra="ignore")
+
+
+def _fetch_from_worker(allocation: Allocation, version: ResultsVersion) -> None:
+    """Fetch a version whose row the worker node has written. It changes only if the files cannot come."""
+    left, digest = _fetch_version(allocation, version.record, version.digest)
+    if not digest:
+        omissions = [omission.document() for omission in left.omissions]
+        ResultsVersion.objects.filter(pk=version.pk).update(
+            digest="", size_bytes=0, places=[], omissions=omissions
         )
-        retained = map(Omission.for_retained_path, filter(None, info.places))
-        _give_up(folder, source, info, Omission(message), *retained)
-        return
-    part = folder / f".results-{int(info.version)}"
-    with part.open("ab") as file:
-        for data in source.read(info, file.tell()):
-            require_free_disk()
-            file.write(data)
-            if file.tell() > info.size:  # only the announced size has passed the limit above
-                break
-        size = file.tell()
-    if size != info.size:
-        part.unlink()
-        raise Refusal("results_changed", f"{size} of {info.size} bytes came", status=409)
+        record_results(allocation, left, "")
+
+
+def _fetch_version(allocation: Allocation, left: AttemptResults, digest: str) -> tuple[AttemptResults, str]:
+    """Return the record of what has come, and its digest. Raise Refusal if another try may bring it."""
+    transfer = ResultsTransfer(allocation, digest, require_space=partial(require_copy_space, limits=()))
     try:
-        _sanitize_archive(part)
-    except InvalidArchiveError as error:
-        part.unlink()
-        _give_up(folder, source, info, Omission(f"they came damaged: {error}"))
-        return
-    source.record_on_timeline(info)
-    part.replace(folder / RESULTS)
-    drop_continued_results(allocation)
-
-
-def _give_up(folder: Path, source: RemoteResultsSource, info: ArchiveInfo, *omissions: Omission) -> None:
-    source.record_on_timeline(
-        replace(info, size=0, places=(), omissions=info.omissions + omissions) if omissions else info
-    )
-    (folder / RESULTS_OVER_MARKER).touch()
-
-
-def _sanitize_archive(path: Path) -> None:
-    """Take everything harmful out of an archive, and put it on the disk for good. Raise InvalidArchiveError.
-
-    Only an archive that has something harmful needs room for a second copy.
-    """
-
-    def stream_safe_entries() -> Iterator[bytes]:
-        count = itertools.count(1)
-
-        def fits(size: int) -> bool:
-            raise_if_stopping()
-            if next(count) > NUMBERS.results_max_count:
-                raise InvalidArchiveError(
-                    f"there are more than {NUMBERS.results_max_count:,} files and folders"
-                )
-            return True
-
-        with open_archive_file(path) as archive:
-            yield from ArchiveFilter(fits=fits).filter_entries(archive)
-        yield END
-
-    with path.open("r+b") as file:
-        if all(file.read(len(data)) == data for data in stream_safe_entries()):
-            file.truncate(file.tell())
-            os.fsync(file.fileno())
-            return
-    new = path.with_name(".results-sifted")
-    try:
-        with new.open("wb") as sifted:
-            sifted.writelines(stream_safe_entries())
-            sifted.flush()
-            os.fsync(sifted.fileno())
-        new.replace(path)
-    finally:
-        new.unlink(missing_ok=True)
+        paths, size = transfer.run(len(left.places))
+    except InvalidBundleError as error:
+        omissions = [Omission(f"they came damaged: {error.detail}")]
+    except Refusal as refusal:
+        if refusal.code == TOO_LARGE:
+            omissions = [
+                Omission(refusal.detail),
+                *map(Omission.for_retained_path, filter(None, left.places)),
+            ]
+        elif refusal.code in ("files_missing", "not_found") and refusal.status in (404, 409):
+            omissions = [GONE]
+        else:
+            raise
+    else:
+        return replace(left, paths=tuple(paths), size=size), digest
+    return AttemptResults(omissions=(*left.omissions, *omissions)), ""
 
 
 def list_pending_remote_results(now: datetime) -> list[str]:

@@ -24,6 +24,7 @@ from deployments.rules.free_disk import (
     estimate_disk_limit,
     find_emptiest_pool,
 )
+from deployments.storage.results.versions import measure_newest_version
 from node.capability.rules.preferences import get_guest_grace_s
 from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Volume
@@ -34,8 +35,7 @@ from workers.executors.commands import CommandTimeoutError
 from workers.runner.request import get_allocation_executor
 from workers.storage.cache.maintenance import maintain_caches
 from workers.storage.cache.services import get_overfull_marker
-from workers.storage.files.snapshot_folders import reclaim_snapshot_space
-from workers.storage.files.stored_results import measure_newest_archive
+from workers.storage.results.snapshot_folders import reclaim_snapshot_space
 from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
 from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit, warn_near_results_limit
 
@@ -139,7 +139,7 @@ def _measure_use(allocation: Allocation, used_bytes: int) -> DiskUse:
         used_bytes,
         uses_free_disk,
         results_bytes=min(results_bytes, NUMBERS.results_max_bytes),
-        archive_bytes=measure_newest_archive(allocation),
+        stored_bytes=measure_newest_version(allocation),
     )
 
 

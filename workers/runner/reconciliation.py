@@ -53,7 +53,7 @@ from workers.runner.gpu_faults import list_attempts_on
 from workers.runner.kept_containers import reconcile_kept_containers
 from workers.runner.names import try_sync_names
 from workers.runner.sync import NodeRunner
-from workers.storage.files.held_executions import expire_held_executions
+from workers.storage.results.held_executions import expire_held_executions
 from workers.streams.log.storage import store_attempt_log
 
 logger = logging.getLogger(__name__)

@@ -47,7 +47,7 @@ from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
 from workers.storage.cache.maintenance import maintain_caches
 from workers.storage.cache.services import use_cache_from_start
 from workers.storage.files.inputs import attach_input_files
-from workers.storage.files.restoring import ResultsUnavailableError
+from workers.storage.results.restoring import ResultsUnavailableError
 from workers.storage.secret.delivery import SecretsUnavailableError, attach_secrets
 from workers.storage.volume.services import (
     VOLUME_METER,

@@ -36,8 +36,8 @@ from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
 from workers.storage.cache.services import release_cache
 from workers.storage.files.guest_outputs import measure_guest_output
-from workers.storage.files.results import store_attempt_results
 from workers.storage.files.volume_bundles import revert_bundle_merges
+from workers.storage.results.saving import store_attempt_results
 from workers.storage.volume.services import VOLUME_METER
 from workers.storage.volume.unnamed import rescue_engine_volumes
 from workers.streams.log.source import store_attempt_log

@@ -19,8 +19,7 @@ from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, T
 from deployments.models import Allocation
 from workers.runtime.threads import run_in_thread
 from workers.storage.files.chunk_server import stream_bundle_chunks
-from workers.storage.files.results import find_results_archive
-from workers.storage.files.snapshots import SiteSnapshots
+from workers.storage.results.snapshots import SiteSnapshots
 from workers.storage.secret.delivery import seal_secrets_for_node
 from workers.storage.site.attempts import pack_log
 from workers.storage.site.objects import open_scratch_file
@@ -80,11 +79,6 @@ def _build_response(channel: Channel, request: stream_requests.OneWayRequest) ->
             return _encode_json(logs.write(allocation))
         case stream_requests.KeptLog(allocation, attempt):
             return _stream_stored_log(_load_allocation(allocation), attempt)
-        case stream_requests.ResultsVersion(allocation):
-            status = path.stat() if (path := find_results_archive(_load_allocation(allocation))) else None
-            return _encode_json([str(status.st_mtime_ns), status.st_size] if status else ["", 0])
-        case stream_requests.Results(allocation, offset):
-            return _stream_results(_load_allocation(allocation), offset)
         case stream_requests.ResultsSnapshot(allocation, round_id):
             return _encode_json(SiteSnapshots().request(_load_allocation(allocation), round_id).wire())
         case stream_requests.SnapshotChunks(allocation, digest, chunks):
@@ -120,13 +114,6 @@ def _stream_stored_log(allocation: Allocation, attempt: int) -> Iterator[bytes]:
     with open_scratch_file() as file:
         if pack_log(get_attempt_folder(allocation, attempt), file):
             file.seek(0)
-            yield from iter(partial(file.read, PIECE_BYTES), b"")
-
-
-def _stream_results(allocation: Allocation, offset: int) -> Iterator[bytes]:
-    if path := find_results_archive(allocation):
-        with path.open("rb") as file:
-            file.seek(offset)
             yield from iter(partial(file.read, PIECE_BYTES), b"")
 
 

@@ -1,4 +1,4 @@
-"""Downloads chunks or results from another site as raw bytes. `dmsweb.sockets.download` describes the messages."""
+"""Downloads chunks from another site as raw bytes. `dmsweb.sockets.download` describes the messages."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def request_download_ticket(peer: Peer, behavior: str, request: Mapping[str, obj
 
 
 def read_download(
-    response: RoutedResponse, chunks: Sequence[str] = (), *, fallback: Iterable[bytes]
+    response: RoutedResponse, chunks: Sequence[str], *, fallback: Iterable[bytes]
 ) -> Iterator[bytes]:
     """Yield the content of the stream whose ticket is in `response`. Raise Refusal if it breaks off.
 

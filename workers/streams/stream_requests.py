@@ -61,21 +61,6 @@ class KeptLog:
 
 
 @dataclass(frozen=True, slots=True)
-class ResultsVersion:
-    """The version and the size of the archive with the results. Without an archive the version is empty."""
-
-    allocation: str
-
-
-@dataclass(frozen=True, slots=True)
-class Results:
-    """The archive with the results, from an offset on."""
-
-    allocation: str
-    offset: int
-
-
-@dataclass(frozen=True, slots=True)
 class ResultsSnapshot:
     """The snapshot of a running job's results for a round of copying. The answer is a `SnapshotResponse`."""
 
@@ -85,7 +70,7 @@ class ResultsSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunks:
-    """Chunks of the newest snapshot of a running job's results."""
+    """Chunks of a stored version of a job's results, or of its newest snapshot."""
 
     allocation: str
     digest: str
@@ -139,8 +124,6 @@ OneWayRequest = (
     | LogAttempts
     | LogFolder
     | KeptLog
-    | ResultsVersion
-    | Results
     | ResultsSnapshot
     | SnapshotChunks
     | Chunks

@@ -14,7 +14,7 @@ from deployments.models import Allocation
 from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
 from deployments.rules.browsing import COPYING, READING, SEED, SYNCING
-from deployments.storage.files.services import load_recorded_results
+from deployments.storage.results.versions import load_recorded_results
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
@@ -22,13 +22,13 @@ from workers.executors.base import Cause, ExecutionState, Executor, ExecutorErro
 from workers.executors.docker.folders import ENGINE
 from workers.executors.docker.hooks.backup_pause import release_orphaned_pauses
 from workers.executors.registry import get_executors
-from workers.storage.browse.offline_results import find_offline_results
 from workers.storage.browse.packer import get_archive_name
 from workers.storage.browse.source import open_folder_files, open_stored_results
-from workers.storage.files.held_executions import open_execution_packer
-from workers.storage.files.results import find_results_archive
 from workers.storage.reservation.server import start_upload
 from workers.storage.reservation.targets import UploadTarget
+from workers.storage.results.browsing import find_offline_results
+from workers.storage.results.finding import find_final_results
+from workers.storage.results.held_executions import open_execution_packer
 from workers.storage.transfer.launcher import start_volume_endpoint
 from workers.storage.volume.folders import (
     create_volume_folder,
@@ -152,7 +152,7 @@ def _open_ended_allocation(allocation: Allocation, command: ExecCommand) -> Term
             return open_remote_terminal(allocation, command)
         return open_execution_packer(*require_local_execution(allocation), held_path, get_archive_name(path))
     except (OpenFailedError, ExecutorError) as error:
-        if find_results_archive(allocation) is None:
+        if find_final_results(allocation) is None:
             raise
         return open_stored_results(allocation, command, f"only the stored part has come: {error.detail}")
 

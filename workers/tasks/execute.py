@@ -28,7 +28,7 @@ from workers.runtime.task_locks import run_exclusively
 from workers.storage.cache.maintenance import clear_caches_if_disk_is_short
 from workers.storage.dataset.copies import clean_dataset_copies
 from workers.storage.files.cleanup import clean_file_stores_if_due
-from workers.storage.files.snapshot_folders import remove_ended_snapshots
+from workers.storage.results.snapshot_folders import remove_ended_snapshots
 from workers.storage.volume.services import VOLUME_METER
 from workers.streams.terminals import clean_up_lost_sessions
 from workers.tasks import subnet

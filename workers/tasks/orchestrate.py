@@ -30,7 +30,7 @@ from workers.runner.reconciliation import log_and_suppress
 from workers.runner.sync import get_local_runner
 from workers.runtime.pool import PEER_REQUESTS, STEPS, Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.files.result_bundles import bundle_results
+from workers.storage.results.chained import bundle_results
 
 FOLLOW = "workers.tasks.orchestrate.follow"
 CHAINS = Lane("chains", NUMBERS.transfers_at_once)

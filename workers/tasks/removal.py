@@ -10,6 +10,7 @@ from node.selectors import local_node
 from node.workers.rules import is_on_worker_node
 from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
 from workers.storage.files.guest_outputs import forget_removed_guest_outputs, measure_all_guest_outputs
+from workers.storage.results.conversion import convert_deployment_archives, list_unconverted_deployments
 from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
 
 
@@ -24,7 +25,7 @@ def take_away() -> None:
 @shared_task
 @run_exclusively
 def kept() -> None:
-    """Finish the removal of deleted deployments, and remove old logs and lock files.
+    """Finish the removal of deleted deployments, remove old logs and lock files, and convert old results.
 
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.
     """
@@ -33,3 +34,5 @@ def kept() -> None:
     enforce_log_retention(timezone.now())
     measure_all_guest_outputs(local_node())
     remove_stale_task_locks()
+    for deployment_id in list_unconverted_deployments():
+        convert_deployment_archives(deployment_id)

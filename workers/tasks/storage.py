@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from deployments.lifecycle.allocation.selectors import load_supply_holder
-from deployments.models import Allocation
 from node.storage.services import TEND
-from workers.remote.results import FETCH_STORED
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively
+from workers.storage.results.conversion import CONVERT_ARCHIVES, convert_deployment_archives
 from workers.storage.site import maintenance
-from workers.storage.site.attempts import fetch_stored_results
 
 MOVING = Lane("the site's storage", 1)
-FETCHING = Lane("results from the storage", 2)
+CONVERTING = Lane("results of earlier releases", 2)
 
 
 @shared_task(name=TEND)
@@ -25,10 +22,9 @@ def tend() -> None:
     maintenance.maintain_site_storage()
 
 
-@shared_task(name=FETCH_STORED)
-@FETCHING(load_supply_holder)
+@shared_task(name=CONVERT_ARCHIVES)
+@CONVERTING()
 @run_exclusively
-def fetch_results(allocation_id: str) -> None:
-    """Bring results into the home that are too large for a request to wait for."""
-    for allocation in Allocation.objects.filter(pk=allocation_id):
-        fetch_stored_results(allocation)
+def convert_results(deployment_id: str) -> None:
+    """Convert the results of an earlier release that are too large for a request to wait for."""
+    convert_deployment_archives(deployment_id)

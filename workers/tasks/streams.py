@@ -36,8 +36,9 @@ from workers.remote.results_copies import (
 from workers.remote.samples import RemoteSampler
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.files.checkpoints import make_checkpoint
-from workers.storage.files.snapshots import TAKE_SNAPSHOT, take_requested_snapshot
+from workers.storage.results.checkpoints import choose_checkpoint
+from workers.storage.results.finding import has_pending_results
+from workers.storage.results.snapshots import TAKE_SNAPSHOT, take_requested_snapshot
 from workers.storage.site import ended_attempts
 from workers.storage.site.access import StorageUnavailableError
 from workers.streams.ssh_logins import end_revoked_ssh_logins
@@ -77,10 +78,10 @@ def _make_checkpoint_if_due(allocation_id: str) -> None:
     instance = list_due_checkpoints().filter(pk=allocation_id).first()
     if instance is None:
         return
-    if not _has_left_machine(instance) and remote_results.has_pending_results(instance, timezone.now()):
+    if not _has_left_machine(instance) and has_pending_results(instance, timezone.now()):
         return
     try:
-        store_checkpoint(instance, *make_checkpoint(instance))
+        store_checkpoint(instance, *choose_checkpoint(instance))
     except StorageUnavailableError:
         return  # the site's storage may be back at the next sweep
     except Refusal as refusal:

@@ -24,7 +24,7 @@ from deployments.rules import states
 from deployments.rules.browsing import CHANGING, READING
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, get_allocation
-from deployments.storage.files.results_copies import find_offline_results
+from deployments.storage.results.copies import find_offline_results
 from deployments.storage.secret.reveal import GeneratedSecrets
 from node.actors.dispatch import audit_invocation, build_unauthorized_refusal
 from node.actors.registry import Call, behavior

@@ -50,7 +50,7 @@ from deployments.selectors import (
     tombstones_visible_to,
 )
 from deployments.spec.formats.answers import GivenPort
-from deployments.storage.files.api import (
+from deployments.storage.results.api import (
     FILE_PARAMETER,
     RESULTS_PARAMETERS,
     RESULTS_RESPONSES,
@@ -58,7 +58,7 @@ from deployments.storage.files.api import (
     describe_results_copy,
     send_results,
 )
-from deployments.storage.files.views import build_copy_response
+from deployments.storage.results.views import build_copy_response
 from node.actors.rules.shapes import build_annotation_schema
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS

@@ -10,11 +10,12 @@ from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.statements.results import ResultsCopyFailed
-from deployments.storage.files.results_copies import (
+from deployments.storage.files.services import get_results_source
+from deployments.storage.results.copies import (
     find_offline_results,
     select_copy_failures,
 )
-from deployments.storage.files.services import get_results_source
+from deployments.storage.results.versions import describe_awaited_results
 from node.pages.rules.formats import format_time_span
 from node.selectors import local_node
 
@@ -34,9 +35,10 @@ def load_copy_status(allocation: Allocation) -> CopyStatus | None:
     has_ended = allocation.status in ALLOCATION_TERMINAL
     is_awaited = has_ended and get_results_source().awaited(allocation)
     saved = find_offline_results(allocation, is_unreachable=True)
-    taken_at = saved.taken_at if saved else None
+    taken_at = saved.reader.version.taken_at if saved else None
     if is_awaited:
-        return CopyStatus(taken_at, f"The newest results are still on {allocation.node.name}.")
+        reason = describe_awaited_results(allocation)
+        return CopyStatus(taken_at, f"{reason[0].upper()}{reason[1:]}.")
     if has_ended:
         return CopyStatus(taken_at) if saved else None
     reason = _explain_missing_copies(allocation)

@@ -30,7 +30,12 @@ def build_results_download(results: JobResults, path: str = "") -> HttpResponseB
     """
     if path:
         return build_download_response(results.browser, path)
-    infos = {name: results.inspect_path(place, entries_max=0) for name, place in results.places.items()}
+    # The folder of the changes has the named results, too, under longer names.
+    changes_folder = results.allocation.parsed_spec.keep_changes
+    places = {
+        name: place for name, place in results.places.items() if name != changes_folder
+    } or results.places
+    infos = {name: results.inspect_path(place, entries_max=0) for name, place in places.items()}
     present = {name: results.places[name] for name, info in infos.items() if info is not None}
     if not present:
         raise Refusal("no_results", f"{results.allocation.deployment.name} has no results yet", status=409)

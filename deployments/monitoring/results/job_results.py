@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Callable
 from functools import cached_property
 from typing import Final
 
@@ -14,11 +15,19 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import FileBrowser
 from deployments.lifecycle.nodes.selectors import require_online_machine
 from deployments.models import Allocation
-from deployments.monitoring.results.listing import PathInfo, ResultsListing, list_result_files
+from deployments.monitoring.results.listing import (
+    PathInfo,
+    ResultsListing,
+    list_result_files,
+    list_stored_files,
+)
 from deployments.rules.browsing import ENTRIES_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
-from deployments.storage.files.results_copies import find_offline_results, list_job_copies
-from deployments.storage.files.services import load_recorded_results
+from deployments.spec.formats.entries import FILE, decode_file_name
+from deployments.spec.formats.results import GENERATED_FOLDERS
+from deployments.storage.files.services import get_results_source, locate_bundle_store
+from deployments.storage.results.copies import find_offline_results, list_job_copies
+from deployments.storage.results.reader import ResultsReader
 
 # Each folder of a listing is an exec session on the job's machine, so all cards and viewers share one listing.
 LISTING_KEPT_S: Final = 25
@@ -48,14 +57,54 @@ class JobResults:
     def list_files(self) -> ResultsListing:
         """Return the files, as they were some seconds ago. Raise Refusal if they cannot be read at the moment."""
         allocation = self.allocation
-        saved_at = self.saved.taken_at.timestamp() if self.saved else ""
-        key = f"results-listing:{allocation.pk}:{allocation.attempt}:{allocation.status}:{saved_at}"
+        source = self._reader.version.digest if self._reader else allocation.status
+        key = f"results-listing:{allocation.pk}:{allocation.attempt}:{source}"
         if (document := cache.get(key)) is not None:
             return LISTING.validate_python(document)
-        listing = list_result_files(self.places, self.inspect_path)
-        if self.places:  # an ended job has none until its results arrive, which may be at any moment
-            cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
+        changes_folder = allocation.parsed_spec.keep_changes
+        if self._reader:
+            listing = list_stored_files(self._reader.entries.values(), self.places, changes_folder)
+        elif allocation.status == AllocationStatus.RUNNING:
+            listing = list_result_files(
+                self.places, self.inspect_path, self._build_result_check(), changes_folder
+            )
+        else:
+            return (
+                ResultsListing()
+            )  # an ended job has none until its results arrive, which may be at any moment
+        cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
+
+    @cached_property
+    def _reader(self) -> ResultsReader | None:
+        """The stored version that stands for the job's files, if any does."""
+        if self.saved:
+            return self.saved.reader
+        source = get_results_source()
+        has_arrived = self.allocation.status in ALLOCATION_TERMINAL and not source.awaited(self.allocation)
+        return source.open(self.allocation) if has_arrived else None
+
+    def _build_result_check(self) -> Callable[[str, PathInfo], bool]:
+        """Return what says whether an entry of the running job is a result, and no upload or bytecode."""
+        allocation, uploaded = self.allocation, set[str]()
+        folder = allocation.parsed_spec.keep_changes
+        for file in allocation.workload.files:
+            if file.bundle and file.path == folder:
+                entries = locate_bundle_store(allocation.owner, file.bundle).read_entries(file.bundle)
+                uploaded = {
+                    f"{folder}/{decode_file_name(entry.path)}" for entry in entries if entry.type == FILE
+                }
+        mounts = {volume.mount_destination for volume in allocation.parsed_spec.volumes}
+        foreign = mounts.union(file.path for file in allocation.workload.files)
+        started = allocation.started_at.timestamp() if allocation.started_at else 0
+
+        def is_result(path: str, info: PathInfo) -> bool:
+            if not (folder and path.startswith(f"{folder}/")):
+                return True
+            is_untouched = path in uploaded and info.changed <= started
+            return not (is_untouched or path in foreign or info.name in GENERATED_FOLDERS)
+
+        return is_result
 
     def find_folder(self) -> str:
         """Return the folder that has all results, or else the closest one above it that exists. Raise Refusal."""
@@ -70,16 +119,9 @@ class JobResults:
     def places(self) -> dict[str, str]:
         """The absolute path of each entry of `results`, without those that are known to be absent."""
         allocation = self.allocation
-        names = allocation.parsed_spec.results
-        if self.saved and self.saved.places:
-            places = dict(self.saved.places)
-        elif allocation.status in ALLOCATION_TERMINAL:
-            places = dict(zip(names, load_recorded_results(allocation).places, strict=False))
-        elif self.saved or allocation.status == AllocationStatus.RUNNING:
-            places = self._resolve_declared_paths()
-        else:
-            places = {}
-        return {name: path for name, path in places.items() if posixpath.isabs(path)}
+        if self._reader:
+            return self._reader.version.place_by_path
+        return self._resolve_declared_paths() if allocation.status == AllocationStatus.RUNNING else {}
 
     def _resolve_declared_paths(self) -> dict[str, str]:
         allocation = self.allocation

@@ -1,15 +1,17 @@
-"""Lists the files in a job's results with a bounded number of requests, one for each folder."""
+"""Lists the files in a job's results: a stored version at once, and a container with a few requests."""
 
 from __future__ import annotations
 
 import heapq
 import posixpath
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
 from pydantic import BaseModel
+
+from deployments.spec.formats.entries import FILE, NS, BundleEntry, parse_mtime_ns
 
 FOLDERS_MAX: Final = 16
 FILES_MAX: Final = 10_000
@@ -54,14 +56,50 @@ class ResultsListing:
     is_complete: bool = True
 
 
-def list_result_files(places: Mapping[str, str], inspect: Callable[[str], PathInfo | None]) -> ResultsListing:
+def list_stored_files(
+    entries: Iterable[BundleEntry], places: Mapping[str, str], changes_folder: str
+) -> ResultsListing:
+    """Return the files among the entries of a `ResultsReader`."""
+    prefixes = _map_name_prefixes(places, changes_folder)
+    files, is_complete = [], True
+    for entry in entries:
+        path = f"/{entry.path.decode('utf-8', 'replace')}"
+        if entry.type != FILE:
+            continue
+        if path[1:].encode() != entry.path:  # no request can name it
+            is_complete = False
+            continue
+        place = next(place for place in prefixes if f"{path}/".startswith(f"{place}/"))
+        name = posixpath.normpath(prefixes[place] + path.removeprefix(place))
+        changed_at = datetime.fromtimestamp(parse_mtime_ns(entry.modified or "0") // NS, UTC)
+        files.append(ResultFile(path, name, entry.size, changed_at))
+    return _build_listing(files, is_complete=is_complete)
+
+
+def _map_name_prefixes(places: Mapping[str, str], changes_folder: str) -> dict[str, str]:
+    """Return how the names below each place begin. Those in the folder of `keep_changes` are relative to it."""
+    prefixes: dict[str, str] = {}
+    for name, place in places.items():
+        prefixes.setdefault(
+            posixpath.normpath(f"/{place.lstrip('/')}"), "." if name == changes_folder else name
+        )
+    return prefixes
+
+
+def list_result_files(
+    places: Mapping[str, str],
+    inspect: Callable[[str], PathInfo | None],
+    is_result: Callable[[str, PathInfo], bool] = lambda path, info: True,
+    changes_folder: str = "",
+) -> ResultsListing:
     """Return the files at and below `places`, which has the absolute path for each entry of `results`.
 
     `inspect` returns None for a path that does not exist. Links are not followed. The folders that changed last are
     read first, so that the limits leave out old files.
     """
     files: dict[str, ResultFile] = {}
-    unread = sorted((-TIME_MAX_S, path, posixpath.normpath(name)) for name, path in places.items())
+    prefixes = _map_name_prefixes(places, changes_folder)
+    unread = sorted((-TIME_MAX_S, path, posixpath.normpath(name)) for path, name in prefixes.items())
     is_complete = True
     for _ in range(len(places) + FOLDERS_MAX):
         if not unread or len(files) >= FILES_MAX:
@@ -75,15 +113,20 @@ def list_result_files(places: Mapping[str, str], inspect: Callable[[str], PathIn
         for entry in info.entries:
             entry_path = posixpath.join(path, entry.name)
             entry_name = posixpath.normpath(f"{name}/{entry.name}")
+            if entry_path in prefixes or not is_result(entry_path, entry):
+                continue
             if not entry.exact:  # no request can name it
                 is_complete = False
             elif entry.type == "file":
                 files[entry_path] = _build_file(entry_path, entry_name, entry)
             elif entry.type == "folder":
                 heapq.heappush(unread, (-entry.changed, entry_path, entry_name))
-    newest_first = sorted(files.values(), key=lambda file: (-file.changed_at.timestamp(), file.name))
-    is_complete &= not unread and len(files) <= FILES_MAX
-    return ResultsListing(tuple(newest_first[:FILES_MAX]), is_complete)
+    return _build_listing(list(files.values()), is_complete=is_complete and not unread)
+
+
+def _build_listing(files: list[ResultFile], *, is_complete: bool) -> ResultsListing:
+    newest_first = sorted(files, key=lambda file: (-file.changed_at.timestamp(), file.name))
+    return ResultsListing(tuple(newest_first[:FILES_MAX]), is_complete and len(files) <= FILES_MAX)
 
 
 def _build_file(path: str, name: str, info: PathInfo) -> ResultFile:

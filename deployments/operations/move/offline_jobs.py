@@ -93,11 +93,11 @@ def describe_offline_waits(deployment: Deployment, nodes: Collection[str]) -> li
 def describe_last_copy(job: Allocation) -> str:
     """Return what a job continues with if its machine does not answer."""
     copy = find_last_copy(job)
-    saved = next((results for results in iter_saved_results(job) if not results.losses), None)
+    saved = next((results for results in iter_saved_results(job) if not results.record.losses), None)
     if copy is not None and (saved is None or copy.attempt > saved.attempt):
         start = f"continues from the copy of {format_local_time(copy.taken_at, timezone.now())}"
     elif saved is not None:
-        start = f"continues with the results of attempt {saved.attempt or job.attempt}"
+        start = f"continues with the results of attempt {saved.attempt}"
     elif job.checkpoint:
         start = "continues with the results that it brought there"
     else:

@@ -33,9 +33,7 @@ from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.formats.archives import (
     BUFFER_BYTES,
     END,
-    ArchiveFilter,
     coalesce_chunks,
-    open_archive_file,
     round_up_to_blocks,
 )
 from deployments.storage.files.services import get_results_source
@@ -128,8 +126,5 @@ def _iter_file_entry(name: str, spool: IO[bytes], modified_at: datetime) -> Iter
 
 
 def _iter_result_entries(allocation: Allocation, folder: bytes) -> Iterator[bytes]:
-    if allocation.parsed_spec.results and (path := get_results_source().path(allocation)):
-        with open_archive_file(path) as archive:
-            yield from ArchiveFilter(lambda name: folder + b"/" + name.removeprefix(b"./")).filter_entries(
-                archive
-            )
+    if allocation.parsed_spec.results and (reader := get_results_source().open(allocation)):
+        yield from reader.pack_entries(b"", folder)

@@ -32,7 +32,7 @@ from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import describe_access_denial, load_share_levels
-from deployments.storage.files.results_copies import find_offline_results
+from deployments.storage.results.copies import find_offline_results
 from node.actors import invocation
 from node.pages.rules.states import ACTIONS
 from node.periodic.hours import WeeklyHours

@@ -17,7 +17,7 @@ from node.models import GuestOutput, Image, Volume
 from node.volume.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
 
 ON_OWN_MACHINES: Final = {"owner__kind": Identity.Kind.PEER, "node__site": "", "node__left_at": None}
-# The site stores these things in hidden volumes. Checkpoints and snapshots of results are among the uploads.
+# The site stores these things in hidden volumes. Results share their chunks with the uploads.
 FIELD_BY_VOLUME_NAME: Final = {
     FILES_VOLUME: "uploads_bytes",
     DATASETS_VOLUME: "datasets_bytes",
@@ -43,6 +43,8 @@ def list_site_disks() -> list[SiteDisk]:
     ):
         for owner_id, size in _sum_guest_bytes(rows, column, by="owner").items():
             sizes[owner_id][field] += size
+    for parts in sizes.values():
+        parts["uploads_bytes"] = max(0, parts["uploads_bytes"] - parts["results_bytes"])
     disks = [
         SiteDisk(
             site=str(owner),
@@ -60,6 +62,7 @@ def sum_stored_bytes_by_node() -> Counter[object]:
     """Return the part of each node's offer that other sites hold without a reservation."""
     return (
         _sum_guest_bytes(Volume.objects.all(), "settled_bytes", by="node")
+        - _sum_guest_bytes(GuestOutput.objects.all(), "results_bytes", by="node")
         + _sum_guest_bytes(GuestOutput.objects.all(), OUTPUT_BYTES, by="node")
         + _sum_guest_bytes(Image.objects.filter(brought=True), "counted_bytes", by="node")
         + _sum_guest_bytes(list_counted_kept_containers(), "size_bytes", by="node")

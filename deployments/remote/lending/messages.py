@@ -85,7 +85,9 @@ class SiteDisk(Message):
     total_bytes: int = Field(alias="TotalBytes")
     results_bytes: int = Field(0, alias="ResultsBytes")
     logs_bytes: int = Field(0, alias="LogsBytes")
-    uploads_bytes: int = Field(0, alias="UploadsBytes", description="With checkpoints of results.")
+    uploads_bytes: int = Field(
+        0, alias="UploadsBytes", description="With snapshots of running jobs' results."
+    )
     datasets_bytes: int = Field(0, alias="DatasetsBytes")
     volumes_bytes: int = Field(0, alias="VolumesBytes")
     images_bytes: int = Field(0, alias="ImagesBytes", description="Those it pulled first, and build caches.")

@@ -6,6 +6,7 @@ A workload or another site has made them, and people unpack them with any progra
 from __future__ import annotations
 
 import io
+import math
 import os
 import re
 import tarfile
@@ -13,7 +14,17 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.spec.formats.entries import MODE_MAX, quote_file_name
+from deployments.spec.formats.entries import (
+    FILE,
+    FOLDER,
+    ID_MAX,
+    LINK,
+    MODE_MAX,
+    NS,
+    BundleEntry,
+    format_mtime,
+    quote_file_name,
+)
 
 BLOCK: Final = tarfile.BLOCKSIZE
 END: Final = b"\0" * (2 * BLOCK)
@@ -23,6 +34,7 @@ EXTENDED_HEADER_TYPES: Final = frozenset({b"x", b"X", b"L", b"K"})
 DESCRIPTION_MAX_BYTES: Final = 1 << 16
 FILES: Final = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE})
 WITHOUT_CONTENT: Final = frozenset({tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE})
+TYPES: Final = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
 # A header of ustar that is no hard link, with valid numbers. Nearly all entries have only such a one.
 PLAIN: Final = re.compile(
     rb".{100}(?:[0-7]{7}\0){3}(?:[0-7]{11}\0){2}[0-7]{6}\0 [^1].{100}ustar\x0000.{64}(?:[0-7]{7}\0|\0{8}){2}.{167}",
@@ -31,6 +43,7 @@ PLAIN: Final = re.compile(
 NAME, MODE, CHECKSUM, KIND, PREFIX = (
     slice(*ends) for ends in ((0, 100), (100, 108), (148, 156), (156, 157), (345, 500))
 )
+UID, GID, TIME = slice(108, 116), slice(116, 124), slice(136, 148)
 # Returns the new name of an entry; an empty one leaves it out. The name of a folder ends with a slash.
 Rename = Callable[[bytes], bytes]
 
@@ -100,6 +113,20 @@ def set_entry_mtime(entry: tarfile.TarInfo, time: str) -> None:
         entry.pax_headers = {"mtime": time}
 
 
+def build_entry_header(entry: BundleEntry, name: bytes, owner: tuple[int, int], default_time: str) -> bytes:
+    """Return the header that a bundle's entry has in an archive."""
+    info = tarfile.TarInfo(name.decode("utf-8", "surrogateescape"))
+    info.type, info.size, info.mode = (
+        TYPES[entry.type],
+        entry.size,
+        0o777 if entry.type == LINK else entry.mode,
+    )
+    info.linkname = entry.to.decode("utf-8", "surrogateescape")
+    info.uid, info.gid = owner
+    set_entry_mtime(info, entry.modified or default_time)
+    return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+
+
 def round_up_to_blocks(size: int) -> int:
     """Return the size that a file has in an archive, in whole blocks."""
     return -(-size // BLOCK) * BLOCK
@@ -115,71 +142,71 @@ class TarEntry:
     size: int
     to: bytes = b""
 
+    def to_bundle_entry(self, path: bytes, kind: str) -> BundleEntry:
+        """Return it as an entry of this path and type, still without chunks."""
+        if kind != LINK and PLAIN.fullmatch(self.head):
+            mode, uid, gid, seconds = (
+                int(self.head[field].rstrip(b"\0"), 8) for field in (MODE, UID, GID, TIME)
+            )
+            modified_ns, to = seconds * NS, b""
+        else:
+            info = _parse_tar_info(self.head)
+            mode, uid, gid, to = info.mode, info.uid, info.gid, os.fsencode(info.linkname)
+            modified_ns = round(info.mtime * 1e6) * 1_000 if math.isfinite(info.mtime) else 0
+        return BundleEntry(
+            path,
+            kind,
+            0 if kind == LINK else mode & MODE_MAX,
+            self.size,
+            to=to if kind == LINK else b"",
+            modified=format_mtime(modified_ns),
+            owner=(uid, gid) if 0 <= uid <= ID_MAX and 0 <= gid <= ID_MAX else None,
+        )
+
 
 class ArchiveFilter:
     """Passes on files, folders and links below the top of an archive, without setuid and setgid bits.
 
-    `fits` is asked for each entry with its size in the archive. `leave_out` hears what else stays behind, and why.
+    `leave_out` hears what stays behind, and why.
     """
 
     def __init__(
-        self,
-        rename: Rename = lambda name: name,
-        *,
-        fits: Callable[[int], bool] = lambda size: True,
-        leave_out: Callable[[str], None] = lambda text: None,
+        self, rename: Rename = lambda name: name, *, leave_out: Callable[[str], None] = lambda text: None
     ) -> None:
-        self._rename, self._fits, self._leave_out = rename, fits, leave_out
-        # By their old names: the files and links that went on, and the places of the files that were not wanted.
+        self._rename, self._leave_out = rename, leave_out
+        # The files and links that went on, by their old names.
         self._passed: set[int] = set()
-        self._unwanted: dict[int, tuple[int, int]] = {}
         self._links: set[bytes] = set()
 
     def filter_entries(self, archive: io.BufferedReader) -> Iterator[bytes]:
         """Yield the entries with their new names, but not the end of the archive. Raise InvalidArchiveError."""
-        while (item := _read_entry(archive)) is not None:
-            start = archive.tell() if archive.seekable() else -1
+        for item, content in iter_archive_entries(archive):
             new = self._rename(item.name)
-            header, (at, size) = self._rewrite_header(item, new) if new else (b"", (-1, 0))
-            if header and self._fits(len(header) + round_up_to_blocks(size)):
-                self._passed.add(hash(item.name))
-                if item.kind == tarfile.SYMTYPE or (
-                    item.to and _normalize_name(self._rename(item.to)) in self._links
-                ):
-                    self._links.add(_normalize_name(new))
-                yield header
-                if at < 0:
-                    yield from _iter_content(archive, round_up_to_blocks(size))
-                    continue
-                archive.seek(at)
-                yield from _iter_content(archive, round_up_to_blocks(size))
-            elif not new and item.kind in FILES and start >= 0:
-                self._unwanted[hash(item.name)] = (start, item.size)
-            if start >= 0:
-                archive.seek(start + round_up_to_blocks(item.size))
-            else:
-                for _ in _iter_content(archive, round_up_to_blocks(item.size)):
-                    continue
+            if not (header := new and self._rewrite_header(item, new)):
+                continue
+            self._passed.add(hash(item.name))
+            if item.kind == tarfile.SYMTYPE or (
+                item.to and _normalize_name(self._rename(item.to)) in self._links
+            ):
+                self._links.add(_normalize_name(new))
+            yield header
+            yield from content
+            if padding := -item.size % BLOCK:
+                yield bytes(padding)
 
-    def _rewrite_header(self, item: TarEntry, new: bytes) -> tuple[bytes, tuple[int, int]]:
-        """Return the new header, empty if the entry stays behind, and the place and size of the content.
-
-        The place is -1 if the content follows the old header.
-        """
-        own = (-1, item.size)
+    def _rewrite_header(self, item: TarEntry, new: bytes) -> bytes:
+        """Return the new header, empty if the entry stays behind."""
         if reason := self._describe_unsafe_entry(item, new):
             self._leave_out(f"{quote_file_name(new)} {reason}")
-            return b"", own
+            return b""
         if item.kind != tarfile.LNKTYPE:
-            return _rename_plain_header(item.head, new) or _rebuild_header(item.head, new), own
+            return _rename_plain_header(item.head, new) or _rebuild_header(item.head, new)
         if hash(item.to) in self._passed:
-            return _rebuild_header(item.head, new, to=self._rename(item.to)), own
-        if first := self._unwanted.get(hash(item.to)):  # only its first name has the content
-            return _rebuild_header(item.head, new, size=first[1]), first
+            return _rebuild_header(item.head, new, to=self._rename(item.to))
         self._leave_out(
             f"{quote_file_name(new)} is another name of {quote_file_name(item.to)}, which is missing"
         )
-        return b"", own
+        return b""
 
     def _describe_unsafe_entry(self, item: TarEntry, new: bytes) -> str:
         """Say why an entry must not go on; empty if it may."""
@@ -198,27 +225,6 @@ class ArchiveFilter:
 def make_root_renamer(top: bytes) -> Rename:
     """Return what gives the one file or folder of an archive the name `top`."""
     return lambda name: top + b"".join(name.partition(b"/")[1:])
-
-
-def extract_subarchive(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]:
-    """Yield an archive of the file or folder at `path`, which is called `top` in it; all of it without a `path`.
-
-    The first chunk raises KeyError if the archive does not have it.
-    """
-
-    def rename(name: bytes) -> bytes:
-        if not path:
-            return top + b"/" + name if top else name
-        rest = name[len(path) :]
-        return top + rest if name.startswith(path) and rest[:1] in (b"", b"/") else b""
-
-    chunks = ArchiveFilter(rename).filter_entries(archive)
-    first = next(chunks, None)
-    if first is None:
-        raise KeyError(path)
-    yield first
-    yield from chunks
-    yield END
 
 
 def sanitize_archive(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -247,6 +253,16 @@ def select_archive_entries(
             if wanted:
                 yield data
     yield END
+
+
+def iter_archive_entries(archive: io.BufferedReader) -> Iterator[tuple[TarEntry, Iterator[bytes]]]:
+    """Yield all entries as they are, each with its content, which need not be read. Raise InvalidArchiveError."""
+    while (item := _read_entry(archive)) is not None:
+        content = _iter_content(archive, item.size)
+        yield item, content
+        for _ in content:
+            continue
+        _read_exactly(archive, -item.size % BLOCK)
 
 
 def _normalize_name(name: bytes) -> bytes:
@@ -338,8 +354,8 @@ def _rename_plain_header(head: bytes, name: bytes) -> bytes:
     return bytes(block)
 
 
-def _rebuild_header(head: bytes, name: bytes, *, to: bytes = b"", size: int | None = None) -> bytes:
-    """Return any header with another name. A hard link gets the target `to`, or becomes a file of this `size`."""
+def _rebuild_header(head: bytes, name: bytes, *, to: bytes = b"") -> bytes:
+    """Return any header with another name. A hard link gets the target `to`."""
     try:
         entry = _parse_tar_info(head)
         # Other records could give a program rights, or would go before the new name.
@@ -347,8 +363,6 @@ def _rebuild_header(head: bytes, name: bytes, *, to: bytes = b"", size: int | No
         entry.name, entry.mode = os.fsdecode(name), entry.mode & MODE_MAX
         if entry.islnk():
             entry.linkname = os.fsdecode(to)
-        if size is not None:
-            entry.type, entry.size = tarfile.REGTYPE, size
         return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
     except (tarfile.TarError, ValueError, OverflowError) as error:
         raise InvalidArchiveError(f"{quote_file_name(name)} has an invalid header: {error}"[:400]) from None

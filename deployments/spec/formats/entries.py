@@ -44,8 +44,8 @@ DIGEST: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 class InvalidBundleError(Refusal):
     """An entry, or what it belongs to, breaks a rule. The text says which one, and where."""
 
-    def __init__(self, detail: str) -> None:
-        super().__init__("unfit_files", detail)
+    def __init__(self, detail: str, *, status: int = 400) -> None:
+        super().__init__("unfit_files", detail, status=status)
 
 
 @dataclass(frozen=True, slots=True)

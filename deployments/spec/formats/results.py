@@ -1,4 +1,12 @@
-"""Describes the results that an attempt has left, and those that are missing."""
+"""Describes the results that an attempt has left, and those that are missing.
+
+A version of results is a bundle. The files of each path of `results` lie under its position:
+
+    0/model.pt
+    1/lightning_logs/..
+    paths.json       ["out", "/work"], because a later version of the job may have other `results`
+    originals.json   for `keep_changes`: the fingerprint that each changed file had in the upload
+"""
 
 from __future__ import annotations
 
@@ -6,10 +14,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from itertools import chain, repeat
-from typing import Any, Self, TypedDict
+from typing import Any, Final, Self, TypedDict
 
 from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.formats.paths import normalize_from_root
+
+PATHS_FILE, ORIGINALS_FILE = "paths.json", "originals.json"
+# Python makes these again, so they are no changes of a job's folder.
+GENERATED_FOLDERS: Final = frozenset({"__pycache__", ".venv"})
 
 
 class OmissionKind(StrEnum):
@@ -40,6 +52,10 @@ class Omission:
         """Return the omission of a path that is complete only where the allocation ran."""
         return cls(f"cp can still fetch all of {path} from where it ran", OmissionKind.RETAINED, path)
 
+    def document(self) -> dict[str, str]:
+        """Return it as a row stores it."""
+        return asdict(self)
+
     @property
     def is_loss(self) -> bool:
         """Whether the workload wrote content that the site does not have."""
@@ -69,14 +85,12 @@ class AttemptResults:
     """The results of an attempt.
 
     `places` has the absolute path for each path in the ensemble, empty if there was nothing. `omissions` has
-    all that is missing. `sifted` is false for the archives of release 0.2, which may have harmful entries.
-    `paths` are those of the ensemble. Releases before 0.6 recorded neither them nor the `attempt`.
+    all that is missing. `paths` are those of the ensemble.
     """
 
     size: int = 0
     places: tuple[str, ...] = ()
     omissions: tuple[Omission, ...] = ()
-    sifted: bool = False
     attempt: int = 0
     paths: tuple[str, ...] = ()
 
@@ -87,7 +101,6 @@ class AttemptResults:
             size=document.get("size", 0),
             places=tuple(document.get("places", ())),
             omissions=parse_omissions(document.get("left_out", ()), document.get("omissions")),
-            sifted=document.get("sifted", False),
             attempt=document.get("attempt", 0),
             paths=tuple(document.get("paths", ())),
         )

@@ -3,24 +3,23 @@
 Whoever uploads asks first which chunks are missing. So an interrupted upload continues where it ended, and a changed
 folder sends only what is new. The names of all chunks follow from their content, so repeating a request is harmless.
 
-Results travel the other way, as one archive, when an allocation has ended. While it runs, its orchestrator
-copies snapshots of them.
+Results travel the other way, in the same chunks: as snapshots while an allocation runs, and when it has ended.
 """
 
 from __future__ import annotations
 
 import base64
-import os
 from collections.abc import Iterable
+from dataclasses import replace
 
 from capabilities.rules.full_disk import require_free_disk
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
+from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.results import dump_omissions
 from deployments.storage.dataset.services import record_dataset_copies
 from deployments.storage.files.messages import (
     AddParts,
@@ -30,28 +29,26 @@ from deployments.storage.files.messages import (
     MissingParts,
     PartNames,
     Parts,
-    ResultsRequest,
     ResultsResponse,
     SnapshotPartsRequest,
     SnapshotRequest,
     SnapshotResponse,
     Stored,
 )
-from deployments.storage.files.results_copies import require_snapshot_access
 from deployments.storage.files.services import (
     get_results_source,
     get_snapshot_source,
     get_upload_store,
-    load_recorded_results,
     open_store_for_upload,
 )
 from deployments.storage.files.site_downloads import (
     BundleDownload,
     ResultsDownload,
-    SnapshotDownload,
     issue_download_ticket,
     read_bundle_chunks,
 )
+from deployments.storage.results.copies import require_snapshot_access
+from deployments.storage.results.versions import load_recorded_results
 from node.actors.registry import Call, behavior
 
 
@@ -99,39 +96,23 @@ def _build_parts_response(chunks: Iterable[bytes]) -> Parts:
     return Parts(chunks=encoded)
 
 
-@behavior(build_allocation_path("{id}", "results"), request=ResultsRequest, response=ResultsResponse)
-def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
-    """Return a piece of the archive with the results of an ended allocation to its orchestrator."""
+@behavior(build_allocation_path("{id}", "results/version"), request=OfAllocation, response=ResultsResponse)
+def allocation_results_version(call: Call, request: OfAllocation) -> ResultsResponse:
+    """Return which results an ended allocation has left. Its orchestrator then fetches the chunks that it lacks."""
     allocation = get_job_instance(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
     source = get_results_source()
     # An orchestrator that has given this site up counts the allocation as ended before it has.
     if allocation.status not in states.ALLOCATION_TERMINAL or source.awaited(allocation):
         return ResultsResponse(awaited=True)
-    path = source.path(allocation)
     left = load_recorded_results(allocation)
     if allocation.resume and left.attempt != allocation.attempt:
         # Its last attempt never ran, so it passes on what it was given, and nothing that was discarded.
         if (saved := find_saved_results(allocation)) is None:
             return ResultsResponse()
-        left = saved
-    if path is None:
-        return ResultsResponse(left_out=list(left.left_out), omissions=dump_omissions(left.omissions))
-    with path.open("rb") as file:
-        status = os.fstat(file.fileno())
-        data = os.pread(file.fileno(), request.size, request.offset)
-    if data:
-        GuestRateLimit(allocation.node_id, call.invoker).delay_response(len(data))
-    version = str(status.st_mtime_ns)
-    download = ResultsDownload(call.ensemble_id, request.epoch, request.alloc_name, version, request.offset)
-    return ResultsResponse(
-        ticket=issue_download_ticket(call.invoker, download) if request.stream else None,
-        version=version,
-        size=status.st_size,
-        data=base64.b64encode(data).decode(),
-        places=list(left.places),
-        left_out=list(left.left_out),
-        omissions=dump_omissions(left.omissions),
-    )
+        left = saved.record
+    if reader := source.open(allocation, left.attempt):
+        return ResultsResponse.from_record(reader.version.record, reader.version.digest)
+    return ResultsResponse.from_record(replace(left, places=()) if any(left.places) else left, "")
 
 
 @behavior(
@@ -146,8 +127,8 @@ def allocation_results_snapshot(call: Call, request: SnapshotRequest) -> Snapsho
 
 @behavior(build_allocation_path("{id}", "results/chunks"), request=SnapshotPartsRequest, response=Parts)
 def allocation_results_chunks(call: Call, request: SnapshotPartsRequest) -> Parts:
-    """Return chunks of a snapshot of an allocation's results to its orchestrator; as many as fit into a message."""
-    download = SnapshotDownload(
+    """Return chunks of a version of an allocation's results to its orchestrator; as many as fit into a message."""
+    download = ResultsDownload(
         call.ensemble_id, request.epoch, request.alloc_name, request.attempt, request.bundle
     )
     allocation = download.require_source(call.invoker)

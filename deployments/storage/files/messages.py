@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import base64
-from typing import Annotated
+from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, StringConstraints
 
 from capabilities.rules.refusal import Refusal
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
+from deployments.spec.formats.entries import DIGEST, PATH_MAX
 from deployments.spec.formats.repository import ADDRESS_MAX
-from deployments.spec.formats.results import OmissionDocument
+from deployments.spec.formats.results import AttemptResults, OmissionDocument, dump_omissions, parse_omissions
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 
+TEXTS_MAX: Final = 1_000
 Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
 Place = Annotated[str, StringConstraints(pattern=r"^/[^\x00]*$", max_length=PATH_MAX)]
 
@@ -119,37 +120,40 @@ class JobPartsRequest(PartNames):
     stream: bool = Field(False, alias="Stream", description="Return a ticket instead of chunks. Since 0.5.")
 
 
-class ResultsRequest(OfAllocation):
-    """A piece of the archive with the results of an ended allocation."""
-
-    offset: int = Field(0, alias="Offset", ge=0, le=SIZE_MAX)
-    size: int = Field(alias="Bytes", ge=0, le=BUNDLE_CHUNK_BYTES, description="0: only say what there is.")
-    stream: bool = Field(
-        False, alias="Stream", description="Also return a ticket for all from `Offset` on. Since 0.5."
-    )
-
-
 class ResultsResponse(Message):
-    """A piece of an archive, in base64. Without an archive, `Version` is empty."""
+    """The version that an ended allocation has left. Without `Bundle`, no files are stored."""
 
-    version: str = Field("", alias="Version", description="Changes with the content.")
-    size: int = Field(0, alias="Bytes", description="The size of the whole archive.")
-    data: str = Field("", alias="Data")
-    places: list[str] = Field(
+    bundle: Digest | None = Field(None, alias="Bundle")
+    places: list[Place | Literal[""]] = Field(
         [],
         alias="Places",
+        max_length=TEXTS_MAX,
         description="The absolute path of each in the ensemble; empty if there was nothing.",
     )
     left_out: list[str] = Field([], alias="LeftOut", description="The missing files, in sentences.")
     omissions: list[Shaped[OmissionDocument]] = Field(
-        [], alias="Omissions", description="The kind and the path for each sentence of `LeftOut`. Since 0.6."
+        [], alias="Omissions", description="The kind and the path for each sentence of `LeftOut`."
     )
     awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")
-    ticket: str | None = Field(None, alias="Ticket", description="Opens `/ws/site/download/` for a minute.")
+
+    @classmethod
+    def from_record(cls, left: AttemptResults, digest: str) -> Self:
+        """Return the response for a version."""
+        return cls(
+            bundle=digest or None,
+            places=list(left.places),
+            left_out=list(left.left_out),
+            omissions=dump_omissions(left.omissions),
+        )
+
+    def to_record(self) -> AttemptResults:
+        """Return what another site says about its version, within bounds."""
+        left_out = [text[:PATH_MAX] for text in self.left_out[:TEXTS_MAX]]
+        return AttemptResults(places=tuple(self.places), omissions=parse_omissions(left_out, self.omissions))
 
 
 class OfAttempt(OfAllocation):
-    """The running attempt of an allocation."""
+    """An attempt of an allocation."""
 
     attempt: int = Field(alias="Attempt", ge=0, lt=2**31)
 
@@ -176,7 +180,7 @@ class SnapshotResponse(Message):
 
 
 class SnapshotPartsRequest(OfAttempt, PartNames):
-    """Chunks of the newest snapshot of an attempt's results. Since 0.6."""
+    """Chunks of a stored version of results, or of the newest snapshot of an attempt."""
 
     bundle: Digest = Field(alias="Bundle")
     stream: bool = Field(False, alias="Stream", description="Return a ticket instead of chunks.")

@@ -1,10 +1,9 @@
-"""Checks of the uploaded files that deployments use, and notes about the results that they leave."""
+"""Checks of the uploaded files that deployments use."""
 
 from __future__ import annotations
 
 import posixpath
 from collections.abc import Container
-from dataclasses import replace
 
 from django.db.models import Q, QuerySet
 
@@ -34,22 +33,18 @@ from deployments.models import (
     Array,
     Deployment,
     Hook,
-    ResultsCopy,
+    ResultsVersion,
     Version,
     VmImage,
     Wait,
 )
-from deployments.rules.events import EventKind
 from deployments.rules.states import ArrayState
-from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.bundle import FILES_VOLUME, Bundle
 from deployments.spec.formats.entries import FOLDER, LINK, decode_file_name
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import Repository
-from deployments.spec.formats.results import AttemptResults
-from deployments.statements.results import ResultsStored
 from deployments.storage.volume.selectors import load_disk_quota
 from node.models import Volume
 from node.selectors import host_node, local_node
@@ -145,21 +140,6 @@ def get_snapshot_source() -> SnapshotSource:
     return WORKER_INTERFACES.snapshots
 
 
-def record_results(allocation: Allocation, left: AttemptResults) -> None:
-    """Say on the timeline which results an allocation has left."""
-    left = replace(left, attempt=allocation.attempt, paths=allocation.parsed_spec.results)
-    event = ResultsStored(allocation.name, left.size, left.left_out)
-    record_timeline_event(
-        allocation.deployment, EventKind.RESULTS, event, allocation=allocation, **left.document()
-    )
-
-
-def load_recorded_results(allocation: Allocation) -> AttemptResults:
-    """Return which results the newest attempt has left, as the timeline says it."""
-    last = allocation.events.filter(kind=EventKind.RESULTS).last()
-    return AttemptResults() if last is None else AttemptResults.parse(last.data)
-
-
 def require_uploaded_bundles(
     owner: Identity, ensemble: Ensemble, *, only: Container[str] | None = None
 ) -> None:
@@ -183,7 +163,7 @@ def require_uploaded_bundles(
         )
 
 
-def list_file_digests_in_use(*, with_results_copies: bool = True) -> set[str]:
+def list_file_digests_in_use(*, with_results: bool = True) -> set[str]:
     """Return the digests of uploaded files and the checksums of downloads that deployments and named images use."""
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     deployments = list_startable_deployments()
@@ -202,8 +182,8 @@ def list_file_digests_in_use(*, with_results_copies: bool = True) -> set[str]:
     results = set(awaited.values_list("bundle", flat=True))
     resuming = Allocation.objects.filter(deployment__in=deployments, current=True).exclude(checkpoint=None)
     results.update(filter(None, resuming.values_list("checkpoint", flat=True)))
-    if with_results_copies:
-        results.update(ResultsCopy.objects.values_list("digest", flat=True))
+    if with_results:
+        results.update(ResultsVersion.objects.exclude(digest="").order_by().values_list("digest", flat=True))
     first = Deployment.objects.filter(EXPECTED_TO_RUN).exclude(first_checkpoints=None)
     results.update(
         digest for row in first.only("first_checkpoints") for digest in (row.first_checkpoints or {}).values()

@@ -1,4 +1,4 @@
-"""Another site may download the chunks that its allocations need, and the results of its jobs or snapshots of them.
+"""Another site may download the chunks that its allocations need, and the results of its jobs.
 
 A signed message gets either a few bytes, or a ticket for a stream of many. A ticket gives no right of its own: the
 stream makes the checks of the message when it opens, and repeats them while it runs.
@@ -6,11 +6,8 @@ stream makes the checks of the message when it opens, and repeats them while it 
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator
 from dataclasses import astuple, dataclass
-from functools import partial
-from pathlib import Path
 from typing import Final, get_args
 
 from django.core import signing
@@ -25,10 +22,10 @@ from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path, build_ensemble_path
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.dataset.services import require_shareable_original
-from deployments.storage.files.results_copies import require_snapshot_access
-from deployments.storage.files.services import get_results_source, get_snapshot_source, locate_bundle_store
+from deployments.storage.files.services import get_snapshot_source, locate_bundle_store
+from deployments.storage.results.copies import require_snapshot_access
+from deployments.storage.results.versions import list_job_versions
 from node.models import Node
 from node.peers.exclusions import require_agreement_not_ended
 
@@ -79,37 +76,7 @@ def read_bundle_chunks(store: FileStore, digest: str, chunks: Iterable[str]) -> 
 
 @dataclass(frozen=True, slots=True)
 class ResultsDownload:
-    """One version of the archive with an allocation's results from an offset on, for its orchestrator."""
-
-    ensemble_id: str
-    epoch: int
-    allocation_name: str
-    version: str
-    offset: int
-
-    @property
-    def behavior(self) -> str:
-        return build_allocation_path(self.ensemble_id, "results")
-
-    def require_source(self, site: Identity) -> Path:
-        """Return the archive. Raise Refusal if it is gone, or the site has no right."""
-        allocation = get_job_instance(site, self.ensemble_id, self.epoch, self.allocation_name)
-        if (archive := get_results_source().path(allocation)) is None:
-            raise build_results_changed_refusal()
-        return archive
-
-    def read_archive(self, archive: Path) -> Iterator[bytes]:
-        """Yield the bytes. Raise Refusal if the archive has another version by now."""
-        with archive.open("rb") as file:
-            if str(os.fstat(file.fileno()).st_mtime_ns) != self.version:
-                raise build_results_changed_refusal()
-            file.seek(self.offset)
-            yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
-
-
-@dataclass(frozen=True, slots=True)
-class SnapshotDownload:
-    """The chunks of a snapshot of a running attempt's results, for its orchestrator."""
+    """The chunks of a stored version of results, or of a snapshot of a running attempt, for its orchestrator."""
 
     ensemble_id: str
     epoch: int
@@ -124,17 +91,13 @@ class SnapshotDownload:
     def require_source(self, site: Identity) -> Allocation:
         """Return the allocation. Raise Refusal if its results may not be copied now, or the site has no right."""
         allocation = get_job_instance(site, self.ensemble_id, self.epoch, self.allocation_name)
-        require_snapshot_access(allocation, self.attempt)
+        if not list_job_versions(allocation).filter(digest=self.digest).exists():
+            require_snapshot_access(allocation, self.attempt)
         return allocation
 
 
-Download = BundleDownload | ResultsDownload | SnapshotDownload
+Download = BundleDownload | ResultsDownload
 KINDS: Final[dict[str, type[Download]]] = {kind.__name__: kind for kind in get_args(Download)}
-
-
-def build_results_changed_refusal() -> Refusal:
-    """Return the refusal for an archive that was replaced or deleted during its download."""
-    return Refusal("results_changed", "the results changed on their way", status=409)
 
 
 def issue_download_ticket(site: Identity, download: Download) -> str:
@@ -162,14 +125,12 @@ def find_download_refusal(site: Identity, download: Download) -> Refusal | None:
 
 
 def stream_download(site: Identity, download: Download, chunks: Iterable[str]) -> Iterator[bytes]:
-    """Yield these chunks of a bundle, or the rest of an archive."""
+    """Yield these chunks of a bundle."""
     if isinstance(download, BundleDownload):
         store, _ = download.require_source(site)
         yield from read_bundle_chunks(store, download.digest, chunks)
-    elif isinstance(download, SnapshotDownload):
-        yield from get_snapshot_source().read_chunks(download.require_source(site), download.digest, chunks)
     else:
-        yield from download.read_archive(download.require_source(site))
+        yield from get_snapshot_source().read_chunks(download.require_source(site), download.digest, chunks)
 
 
 def find_download_rate_limit(site: Identity, download: Download) -> GuestRateLimit | None:

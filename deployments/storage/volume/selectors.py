@@ -218,7 +218,7 @@ def list_allocations_with_uploads(owner_id: int | None) -> list[str]:
     """Return the ids of the owner's unfinished allocations that have uploaded files, or copies of their results."""
     rows = Allocation.objects.filter(owner=owner_id).exclude(status__in=states.ALLOCATION_TERMINAL)
     params_by_key = rows.order_by("pk").values_list("pk", "spec__execution__params")
-    copied = set(rows.filter(results_copies__isnull=False).values_list("pk", flat=True))
+    copied = set(rows.filter(results_versions__isnull=False).values_list("pk", flat=True))
     return [key for key, params in params_by_key if key in copied or Workload.from_params(params).bundles]
 
 

@@ -1,18 +1,12 @@
-"""Reads a file or folder of this machine as a bundle, in one pass and without holding it in memory.
-
-Small files that lie beside each other share a chunk. Where a shared chunk ends follows from the names of the files, so
-a new file changes only the chunk in which it lies.
-"""
+"""Reads a file or folder of this machine as a bundle, in one pass and without holding it in memory."""
 
 from __future__ import annotations
 
 import os
 import stat
-import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -33,14 +27,7 @@ from deployments.spec.formats.entries import (
     validate_entry_stream,
 )
 from deployments.spec.formats.ignore import IgnoreRules, PathFilter
-
-# On average so many small files share a chunk, unless it is full before.
-FILES_PER_CHUNK: Final = 64
-# Entries wait until the chunk of the small files among them is complete.
-WAITING_MAX: Final = 1_000
-# Gets the name and the content of each chunk.
-ChunkSink = Callable[[str, bytes], object]
-EntryWithContent = tuple[BundleEntry, bytes]
+from deployments.spec.formats.shared_chunks import ChunkSink, EntryWithContent, pack_small_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,36 +108,7 @@ class TreeScanner:
 
     def iter_entries(self) -> Iterator[BundleEntry]:
         """Yield the entries in the order of their paths. The chunks of each have reached the sink by then."""
-        waiting: list[EntryWithContent] = []
-        size = 0
-        for entry_with_content in self._walk():
-            entry, content = entry_with_content
-            if size + len(content) > BUNDLE_CHUNK_BYTES:
-                yield from self._pack_shared_chunk(waiting)
-                waiting, size = [], 0
-            if not content and not waiting:
-                yield entry
-                continue
-            waiting.append(entry_with_content)
-            size += len(content)
-            if (content and zlib.crc32(entry.path) % FILES_PER_CHUNK == 0) or len(waiting) > WAITING_MAX:
-                yield from self._pack_shared_chunk(waiting)
-                waiting, size = [], 0
-        yield from self._pack_shared_chunk(waiting)
-
-    def _pack_shared_chunk(self, waiting: list[EntryWithContent]) -> Iterator[BundleEntry]:
-        """Yield the entries, whose small files now share a chunk."""
-        data = b"".join(content for _, content in waiting)
-        if not data:
-            return
-        digest, at = compute_chunk_digest(data), 0
-        self._sink(digest, data)
-        for entry, content in waiting:
-            if content:
-                yield replace(entry, within=(digest, at))
-                at += len(content)
-            else:
-                yield entry
+        return pack_small_files(self._walk(), self._sink)
 
     def _walk(self) -> Iterator[EntryWithContent]:
         """Yield all entries, the small files among them with their content."""

@@ -205,6 +205,7 @@ def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int,
             ("volumes", Volume.objects.all(), F("settled_bytes")),
             ("containers", list_counted_kept_containers(), F("size_bytes")),
             ("outputs", GuestOutput.objects.all(), OUTPUT_BYTES),
+            ("results", GuestOutput.objects.all(), F("results_bytes")),
             ("caches", list_caches().filter(charges={}), F("used_bytes")),
         )
     )
@@ -213,7 +214,8 @@ def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int,
     return [
         (
             in_images,
-            sizes.get((node.pk, "volumes")) or 0,
+            # Results lie in the volume of their owner's uploads, and count only once.
+            max(0, (sizes.get((node.pk, "volumes")) or 0) - (sizes.get((node.pk, "results")) or 0)),
             sizes.get((node.pk, "containers")) or 0,
             sizes.get((node.pk, "outputs")) or 0,
             sizes.get((node.pk, "caches")) or 0,

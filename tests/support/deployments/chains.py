@@ -9,8 +9,8 @@ from deployments.operations.chain_release import advance_waiting_work
 from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
-from workers.storage.files.result_bundles import bundle_results
 from workers.storage.files.store import BundleStore
+from workers.storage.results.chained import bundle_results
 
 PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}

@@ -15,7 +15,7 @@ from deployments.models import Allocation, Array, Deployment, DeploymentEvent
 from deployments.rules.reasons import fill_reason_fields, read_oversize
 from deployments.spec.formats.results import Omission, OmissionKind
 from deployments.statements.queue import build_queue_reason
-from deployments.storage.files.services import load_recorded_results
+from deployments.storage.results.versions import load_recorded_results
 from tests.support.deployments.factories import (
     make_allocation,
     make_ensemble,
@@ -87,6 +87,8 @@ def test_results_get_the_kind_and_path_of_each_omission(instance: Allocation) ->
 
     migrate()
 
+    versions = import_module("deployments.migrations.0082_versions_from_events")
+    versions.create_final_versions(apps, SimpleNamespace(connection=connection))
     results = load_recorded_results(instance)
     assert (results.size, results.omissions) == (7, omissions)
 

@@ -20,7 +20,7 @@ from deployments.selectors import tombstones_visible_to, visible_to
 from tests.support.deployments import factories
 from tests.support.deployments.behaviors import BehaviorSite, site
 from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
-from workers.streams.log.storage import RESULTS, get_logs_root
+from workers.streams.log.storage import RESULTS_ARCHIVE, get_logs_root
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -156,38 +156,11 @@ def test_orphaned_log_folders_are_removed(site: BehaviorSite) -> None:
     assert not (get_logs_root() / ended.pk / "here.one" / "attempt-1").exists()
 
 
-def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
-    site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_results_that_await_their_conversion_outlive_their_log(site, monkeypatch):
     shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 1)
-    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)
-    own, job = (finished(site, site.alice).pk for _ in range(2))
-    Deployment.objects.filter(pk=job).update(site="did:key:orchestrator")
-    folders = [get_logs_root() / key / "here.one" / "attempt-1" for key in (own, job)]
-    for folder, size in zip(folders, (1_000, 2_000), strict=True):
-        folder.mkdir(parents=True)
-        (folder / "stdout.log").write_text("too long\n")
-        (folder / RESULTS).write_bytes(bytes(size))
-    enforce_log_retention(timezone.now())
-    assert [[path.name for path in folder.iterdir()] for folder in folders] == [[RESULTS], [RESULTS]]
-    enforce_log_retention(timezone.now() + timedelta(days=2))
-    assert not (folders[1] / RESULTS).exists()
-
-
-def test_large_results_are_removed_before_any_log(
-    site: BehaviorSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shutil.rmtree(get_logs_root(), ignore_errors=True)
-    monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 100)
-    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)
-    folders = [get_logs_root() / finished(site, site.alice).pk / "here.one" / "attempt-1" for _ in range(2)]
-    for age, folder in enumerate(folders):
-        folder.mkdir(parents=True)
-        (folder / "stdout.log").write_text("kept\n")
-        (folder / RESULTS).write_bytes(bytes(1_000))
-        at = timezone.now().timestamp() - age
-        os.utime(folder / RESULTS, (at, at))
-    assert enforce_log_retention(timezone.now()) == 0
-    assert [(folder / RESULTS).exists() for folder in folders] == [True, False]
-    assert all((folder / "stdout.log").exists() for folder in folders)
+    (folder := get_logs_root() / finished(site, site.alice).pk / "here.one" / "attempt-1").mkdir(parents=True)
+    (folder / "stdout.log").write_text("too long\n")
+    (folder / RESULTS_ARCHIVE).write_bytes(bytes(1_000))
+    enforce_log_retention(timezone.now() + timedelta(days=400))
+    assert [path.name for path in folder.iterdir()] == [RESULTS_ARCHIVE]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import tarfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -12,9 +11,14 @@ from typing import Any
 
 from websockets.asyncio.server import ServerConnection, serve
 
+from deployments.models import ResultsVersion
+from deployments.storage.results.reader import ResultsReader
 from dmsweb.asgi import application
+from tests.support.archives import make_archive
+from tests.support.results import build_version
 from tests.support.web.exec_socket import FakeTerminal
 from tests.support.web.socket_client import PATIENCE_S
+from workers.storage.results.store import ResultsStore
 
 HTTP_PORT, SOCKET_PORT = 80, 81
 Headers = dict[str, str]
@@ -73,12 +77,7 @@ class Endless(FakeTerminal):
 
 
 class Behind:
-    """The log, terminals, files and results of an allocation. None of them ends by itself."""
-
-    def __init__(self, archive: Path) -> None:
-        self.archive = archive
-        with tarfile.open(archive, "w") as tar:
-            tar.addfile(tarfile.TarInfo("out"))
+    """The log, terminals and files of an allocation. None of them ends by itself."""
 
     def read(self, allocation_id: str, query: Any, *, stopped: Callable[[], bool]) -> Iterator[bytes]:
         yield b"x" * (1 if query.follow else 2 << 20)
@@ -96,11 +95,20 @@ class Behind:
     def runs(self, allocation_id: str) -> bool:
         return True
 
+
+class ResultsBehind:
+    """The same results for every allocation."""
+
+    def __init__(self, folder: Path) -> None:
+        store = ResultsStore(folder)
+        digest, _ = build_version(store, ["out"], make_archive("0=").read())
+        self.reader = ResultsReader(store, ResultsVersion(digest=digest, paths=["out"], places=["/out"]))
+
     def awaited(self, allocation: Any) -> bool:
         return False
 
-    def path(self, allocation: Any) -> Path:
-        return self.archive
+    def open(self, allocation: Any, attempt: int | None = None) -> ResultsReader:
+        return self.reader
 
 
 class Ports:

@@ -28,11 +28,9 @@ MODULES = tuple(
 )
 _FOLDER = Path(__file__).parent
 _START = (
-    "import sys; sys.path.insert(0, {0!r}); from workers.storage.browse.{1} import main; sys.exit(main())"
+    "import sys; sys.path.insert(0, {0!r}); from workers.storage.browse.program import main; sys.exit(main())"
 )
-PROGRAM, RESULTS_PROGRAM = (
-    ("-c", _START.format(str(_FOLDER.parents[2]), name)) for name in ("program", "kept")
-)
+PROGRAM = ("-c", _START.format(str(_FOLDER.parents[2])))
 _WHOLE = """import sys, types
 for name, text in {0!r}:
     module = sys.modules[name] = types.ModuleType(name)

@@ -14,7 +14,7 @@ import posixpath
 import signal
 import time
 from collections.abc import Iterator
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, FolderEntry, Tree
 
@@ -27,9 +27,13 @@ SETTLE_BUDGET_S: Final = 30.0
 
 
 class ScanRequest(TypedDict):
-    """The paths to read, the signatures of files to skip, and how long an open file must stay unchanged."""
+    """The paths to read, the signatures of files to skip, and how long an open file must stay unchanged.
+
+    `skipped` has entries that are not read, by their paths in the output.
+    """
 
     paths: list[str]
+    skipped: NotRequired[list[str]]
     signatures: list[str]
     settle_s: float
 
@@ -61,6 +65,7 @@ class Scanner:
     def __init__(self, tree: Tree, request: ScanRequest) -> None:
         self._tree = tree
         self._signatures = frozenset(request["signatures"])
+        self._skipped = frozenset(request.get("skipped", ()))
         self._settle_s = request["settle_s"]
         self._budget_s = SETTLE_BUDGET_S
 
@@ -82,6 +87,8 @@ class Scanner:
                     levels.pop()
                     continue
                 folder, name, path = child
+                if path in self._skipped:
+                    continue
                 status = os.lstat(name, dir_fd=folder)
                 entry = FolderEntry(folder, name, status)
                 if entry.kind == "file":

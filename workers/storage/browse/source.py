@@ -9,13 +9,14 @@ from django.utils import timezone
 
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.models import Allocation
-from deployments.storage.files.services import load_recorded_results
+from deployments.storage.results.versions import load_recorded_results
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
-from workers.remote.results import has_pending_results
-from workers.storage.browse.local_process import RESULTS_PROGRAM, FileProcess, build_program_argument
-from workers.storage.files.results import find_results_archive
+from workers.storage.browse.local_process import FileProcess, build_program_argument
+from workers.storage.results.browsing import open_results_terminal
+from workers.storage.results.finding import find_final_results, has_pending_results
+from workers.storage.results.store import open_version
 
 
 def open_folder_files(folder: Path, command: ExecCommand) -> Terminal:
@@ -31,12 +32,9 @@ def open_stored_results(allocation: Allocation, command: ExecCommand, *omissions
         detail = (
             f"the results of {allocation.name} are still on their way to this site: try again in a moment"
         )
-    elif path := find_results_archive(allocation):
+    elif version := find_final_results(allocation):
         missing = load_recorded_results(allocation).list_losses_below(command.argv[0]) if command.argv else []
-        return FileProcess(
-            build_program_argument(command, archive=str(path), missing=[*missing, *omissions]),
-            RESULTS_PROGRAM,
-        )
+        return open_results_terminal(open_version(version), command, missing=[*missing, *omissions])
     elif lost := load_recorded_results(allocation).left_out:
         detail = f"the results of {allocation.name} are missing: {'; '.join(lost)}"
     else:

@@ -57,8 +57,6 @@ class FileRequest(TypedDict, total=False):
     workdir: str
     room: tuple[int, str] | None
     space_socket: str
-    archive: str
-    missing: list[str]
 
 
 class FileOperationError(Exception):

@@ -1,8 +1,7 @@
-"""Makes a bundle of tar archives, such as that of a volume, or the results of a task."""
+"""Makes a bundle of tar archives, such as that of a volume."""
 
 from __future__ import annotations
 
-import io
 import os
 import tarfile
 from collections.abc import Callable, Iterable
@@ -63,18 +62,12 @@ class BundleBuilder:
         except (tarfile.TarError, FileOperationError) as error:
             raise InvalidBundleError(f"the files have not come whole: {error}") from None
 
-    def add_file(self, name: str, content: bytes) -> None:
-        """Store a small file at the top of the folder."""
-        info = tarfile.TarInfo(name)
-        info.size = len(content)
-        self._add_entry(info, io.BytesIO(content))
-
     def _add_entry(self, info: tarfile.TarInfo, content: IO[bytes] | None) -> None:
         path = normalize_entry_path(info.name)
         # The site's own user has to read the files, and whoever mounts them reads them anyway.
         mode, modified = info.mode & MODE_MAX | 0o400, format_mtime(int(info.mtime) * NS)
         if content:
-            chunks = tuple(map(self._store_chunk, iter(partial(content.read, BUNDLE_CHUNK_BYTES), b"")))
+            chunks = self.store_content(iter(partial(content.read, BUNDLE_CHUNK_BYTES), b""))
             entry = BundleEntry(path, FILE, mode, info.size, chunks, modified=modified)
         elif info.isdir():
             entry = BundleEntry(path, FOLDER, mode | 0o100, modified=modified)
@@ -98,9 +91,9 @@ class BundleBuilder:
         if len(self._entries) > NUMBERS.files_max_count:
             raise InvalidBundleError(f"there are more than {NUMBERS.files_max_count:,} files and folders")
 
-    def find_entry(self, path: bytes) -> BundleEntry | None:
-        """Return the entry that was added with this path."""
-        return self._entries.get(path)
+    def store_content(self, blocks: Iterable[bytes]) -> tuple[str, ...]:
+        """Store the content of a file, and return the `chunks` of its entry."""
+        return tuple(map(self._store_chunk, split_into_chunks(blocks)))
 
     def _store_chunk(self, chunk: bytes) -> str:
         self._size += len(chunk)

@@ -15,9 +15,9 @@ from pathlib import PurePosixPath
 
 from deployments.spec.formats.entries import FOLDER, ROOT, decode_file_name
 from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, Mount
-from workers.storage.files.restoring import is_at_or_below, resolve_result_path
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import stream_bundle_archive
+from workers.storage.results.restoring import is_at_or_below, resolve_result_path
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from pathlib import Path
+from django.db.models import Max
 
 from capabilities.models import Identity
-from deployments.models import Deployment
+from deployments.models import Deployment, ResultsVersion
 from node.machine.services.guest_outputs import delete_guest_output_rows, record_guest_output
 from node.models import GuestOutput, Node
 from workers.storage.volume.folders import measure_folder_bytes
-from workers.streams.log.storage import PREFIX, RESULTS, get_logs_root
+from workers.streams.log.storage import get_logs_root
 
 
 def measure_guest_output(node: Node, deployment_id: str, owner_id: int) -> None:
     """Record the size of what one deployment of another site has stored."""
-    folder = get_logs_root() / deployment_id
-    results_bytes = _measure_archives(folder)
-    log_bytes = max(0, measure_folder_bytes(folder) - results_bytes)
-    record_guest_output(node, deployment_id, owner_id, results_bytes=results_bytes, log_bytes=log_bytes)
+    versions = ResultsVersion.objects.filter(allocation__deployment=deployment_id, allocation__node=node)
+    # The versions of one allocation share most of their chunks.
+    sizes = versions.exclude(digest="").order_by().values_list("allocation__name").annotate(Max("size_bytes"))
+    record_guest_output(
+        node,
+        deployment_id,
+        owner_id,
+        results_bytes=sum(size for _, size in sizes),
+        log_bytes=measure_folder_bytes(get_logs_root() / deployment_id),
+    )
 
 
 def measure_all_guest_outputs(node: Node) -> None:
@@ -40,13 +45,3 @@ def forget_removed_guest_outputs(node: Node) -> None:
     ]
     if removed_ids:
         delete_guest_output_rows(rows.filter(deployment_id__in=removed_ids))
-
-
-def _measure_archives(folder: Path) -> int:
-    """Return the disk space of the results in a deployment's folder. Hard links count once."""
-    size_by_inode = {}
-    for path in folder.glob(f"*/{PREFIX}*/{RESULTS}"):
-        with suppress(FileNotFoundError):  # the retention may delete it meanwhile
-            status = path.stat()
-            size_by_inode[status.st_ino] = status.st_blocks * 512
-    return sum(size_by_inode.values())

@@ -18,7 +18,6 @@ from typing import TypeVar
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.models import Allocation
 from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
@@ -33,22 +32,21 @@ from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
 from workers.storage.dataset.copies import prepare_dataset_store
-from workers.storage.files.checkpoints import read_checkpoint_paths, require_saved_archive
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
 from workers.storage.files.downloads import ensure_downloaded
 from workers.storage.files.fetcher import FINAL_STATUSES, BundleFetcher
-from workers.storage.files.restoring import (
-    Checkpoint,
-    EarlierResults,
-    ResultsUnavailableError,
-    StoredResults,
-)
 from workers.storage.files.sources import ChunkSource, HostSource, OrchestratorSource
 from workers.storage.files.store import BundleStore, MissingChunkError
 from workers.storage.files.trees import ensure_bundle_tree, stream_seed_archive
 from workers.storage.files.volume_bundles import merge_instance_bundle, needs_bundle_merge
 from workers.storage.files.volume_merge import ensure_volume_folder
+from workers.storage.results.checkpoints import require_saved_version
+from workers.storage.results.restoring import (
+    EarlierResults,
+    ResultsUnavailableError,
+)
+from workers.storage.results.store import ResultsStore
 from workers.storage.volume.first_user import add_volume_claims
 
 LOCK_RETRY_S = 0.1
@@ -62,11 +60,12 @@ def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> Exe
     request = _add_downloads(request)
     earlier = _find_earlier_results(request, allocation)
     if request.workload.bundles:
-        request = _add_bundles(request, allocation, earlier.paths if earlier else ())
+        request = _add_bundles(request, allocation, earlier.replaced_paths if earlier else ())
     if request.workload.datasets:
         request = _add_datasets(request, allocation)
     if earlier:
-        request = _add_earlier_results(request, earlier)
+        restoring = earlier.list_copies([mount.destination for mount in request.mounts])
+        request = replace(request, copies=(*request.copies, *restoring))
     volumes = {mount.destination: mount.source for mount in request.mounts}
     folders = [
         partial(ensure_volume_folder, volumes[place], path, request.cancelled)
@@ -153,32 +152,36 @@ def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> 
     """Return the results that an attempt starts with: the newest on this node, or else the instance's checkpoint."""
     if allocation.desired != Desired.RUN or not (allocation.resume or allocation.checkpoint):
         return None  # an instance that stands by does not know yet what it continues
-    saved = find_saved_results(allocation) if allocation.resume else None
-    if saved is None and not allocation.checkpoint:
-        return None
-    clear_reservation_expiry([allocation.pk])  # large results may take longer than a commit lasts
-    wanted = allocation.parsed_spec.results
-    if saved is None:
-        return _fetch_checkpoint(request, allocation, allocation.checkpoint or "")
     try:
-        archive = require_saved_archive(allocation, saved)
+        saved = require_saved_version(allocation) if allocation.resume else None
     except Refusal as refusal:
         raise ExecutorError(Cause.RESULTS_INCOMPLETE, refusal.detail) from None
-    if saved.attempt:
+    if not (digest := saved.digest if saved else allocation.checkpoint):
+        return None
+    clear_reservation_expiry([allocation.pk])  # large results may take longer than a commit lasts
+    if saved:
         record_node_notice(allocation, ContinuesWithAttempt(saved.attempt))
-    places = zip(saved.paths or wanted, saved.places, strict=False)
-    return StoredResults(archive, {path: place for path, place in places if place and path in wanted})
+    return _fetch_earlier_results(
+        request, allocation, digest, None if saved else find_chunk_source(allocation)
+    )
 
 
-def _fetch_checkpoint(request: ExecutionRequest, allocation: Allocation, digest: str) -> Checkpoint:
-    store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
-    source = find_chunk_source(allocation)
+def _fetch_earlier_results(
+    request: ExecutionRequest, allocation: Allocation, digest: str, source: ChunkSource | None
+) -> EarlierResults:
+    store = ResultsStore.for_job(allocation)
+
+    def load() -> EarlierResults:
+        if source is not None:  # only then can a damaged chunk be replaced
+            store.verify(digest, request.progress)
+        return EarlierResults.load(allocation, digest)
+
     try:
-        fetch_bundle_and_run(
+        return fetch_bundle_and_run(
             store,
             digest,
             source,
-            partial(store.verify, digest, request.progress),
+            load,
             report=request.progress,
             stopped=request.cancelled,
             allocation=allocation,
@@ -188,20 +191,6 @@ def _fetch_checkpoint(request: ExecutionRequest, allocation: Allocation, digest:
             raise ResultsUnavailableError(refusal.detail) from None
         detail = f"its earlier results are not available: {refusal.detail}"
         raise ExecutorError(Cause.RESULTS_INCOMPLETE, detail) from None
-    wanted = allocation.parsed_spec.results
-    tops = {entry.path for entry in store.read_entries(digest) if len(entry.path_segments) == 1}
-    positions = {
-        path: position
-        for position, path in enumerate(read_checkpoint_paths(store, digest) or wanted)
-        if path in wanted and str(position).encode() in tops
-    }
-    return Checkpoint(store, digest, positions)
-
-
-def _add_earlier_results(request: ExecutionRequest, earlier: EarlierResults) -> ExecutionRequest:
-    mounted = [mount.destination for mount in request.mounts]
-    copies = ((path, partial(earlier.stream_archive, path, mounted)) for path in earlier.paths)
-    return replace(request, copies=(*request.copies, *copies))
 
 
 def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:

@@ -5,7 +5,7 @@
         bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
         bundles/<digest>/transient  marks a bundle that is deleted as soon as nothing uses it
-        snapshots/               the results of running jobs: see `workers.storage.files.snapshots`
+        snapshots/               the results of running jobs: see `workers.storage.results.snapshots`
         begun/<volume>           the bundle whose files a volume has: see `workers.storage.files.seeds`
         web/<checksum>           a downloaded file; only the node itself has any
 
@@ -28,6 +28,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Self
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
@@ -70,6 +71,8 @@ class MissingChunkError(Refusal):
 class BundleStore:
     """The store of one owner. Several processes may use it at the same time."""
 
+    enforces_limits = True
+
     def __init__(self, root: Path, owner_root: Path | None = None) -> None:
         self.root = root
         # The size up to which the owner's disk quota lets this store grow. Only uploads set it.
@@ -80,7 +83,7 @@ class BundleStore:
         self._shared = ("", b"")
 
     @classmethod
-    def for_owner(cls, home: Path, owner_did: str) -> BundleStore:
+    def for_owner(cls, home: Path, owner_did: str) -> Self:
         """Return the store of an owner, which may have no files yet."""
         own, whole = (
             get_owner_folder(home, did) / FILES_VOLUME for did in (owner_did, split_keeper_id(owner_did)[0])
@@ -123,7 +126,7 @@ class BundleStore:
     def add(self, data: bytes) -> str:
         """Store a chunk and return its digest."""
         digest = compute_chunk_digest(data)
-        self._write_chunks({digest: data})
+        self.write_chunks({digest: data})
         return digest
 
     def add_missing(self, candidates: Iterable[bytes], missing: set[str]) -> None:
@@ -138,20 +141,38 @@ class BundleStore:
                     batch_bytes += len(data)
                 if batch_bytes >= WRITE_BATCH_BYTES:
                     full_batch, batch, batch_bytes = batch, {}, 0
-                    self._write_chunks(full_batch)
+                    self.write_chunks(full_batch)
         finally:
-            self._write_chunks(batch)
+            self.write_chunks(batch)
 
     def add_all(self, chunks: Sequence[bytes]) -> list[str]:
         """Store chunks and return their digests. If the owner has no room for all, none is stored."""
         digests = [compute_chunk_digest(data) for data in chunks]
         named = dict(zip(digests, chunks, strict=True))
-        self._write_chunks(named)
+        self.write_chunks(named)
         if named and (stored := self.site_storage):
             stored.add(named, named.__getitem__)
         return digests
 
-    def _write_chunks(self, chunks: Mapping[str, bytes]) -> None:
+    def has_chunk(self, digest: str) -> bool:
+        """Say whether a chunk is on this disk, and keep it for a while."""
+        return _touch(self._get_chunk_path(digest))
+
+    def link_chunk(self, other: BundleStore | None, digest: str) -> bool:
+        """Share a chunk on the disk with another store, and return whether that has it."""
+        if other is None or not other.has_chunk(digest):
+            return False
+        place = self._get_chunk_path(digest)
+        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            place.hardlink_to(other.root / place.relative_to(self.root))
+        except (FileExistsError, FileNotFoundError):  # another process has just stored or deleted it
+            return place.exists()
+        self._record_size(place.stat().st_size)
+        return True
+
+    def write_chunks(self, chunks: Mapping[str, bytes]) -> None:
+        """Store chunks under the digests that the caller has computed."""
         if (size := max(map(len, chunks.values()), default=0)) > BUNDLE_CHUNK_BYTES:
             raise Refusal("part_too_large", f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}")
         new = {
@@ -200,8 +221,11 @@ class BundleStore:
             self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes
         )
 
-    def commit_bundle(self, digest: str) -> Bundle:
-        """Check that a bundle is here with all its chunks, and keep it. Raise MissingChunkError or Unfit."""
+    def commit_bundle(self, digest: str, *, uploads: bool = True) -> Bundle:
+        """Check that a bundle is here with all its chunks, and keep it. Raise MissingChunkError or Unfit.
+
+        Without `uploads`, the site's storage does not get it yet.
+        """
         bundle, stored = self.read_bundle(digest), self.site_storage
         elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
@@ -215,18 +239,21 @@ class BundleStore:
                 elsewhere[chunk] = size
                 continue
             if status.st_size != size:
-                self._get_chunk_path(chunk).unlink(missing_ok=True)
-                raise MissingChunkError(chunk)
+                # Only a damaged chunk is deleted: a false size in one list must not cost another bundle its files.
+                if self._read_local(chunk) is None:
+                    raise MissingChunkError(chunk)
+                raise InvalidBundleError(f"the chunk {chunk[:16]} has another size than its file says")
         index = b"".join(sorted(names))
         if stored:
             sizes = stored.load_chunk_sizes(elsewhere)
             for chunk, size in elsewhere.items():
                 if sizes.get(chunk) != size:
                     raise MissingChunkError(chunk)
-            self._upload_bundle(stored, digest, index)
+            if uploads:
+                self._upload_bundle(stored, digest, index)
         with open_atomic_file(self.get_bundle_folder(digest) / INDEX) as file:
             _write(file, index)
-        if stored is None:
+        if stored is None and uploads:
             self.upload_to_site_storage(digest)  # a move that has begun meanwhile may have passed this store
         return bundle
 
@@ -274,6 +301,12 @@ class BundleStore:
         except FileNotFoundError:
             return is_stored and self._fetch_index(digest)
         return True
+
+    def is_complete(self, digest: str) -> bool:
+        """Say whether a bundle is on this disk or in the site's storage, without opening that."""
+        return (self.get_bundle_folder(digest) / INDEX).exists() or bool(
+            (stored := self.site_storage) and stored.has_bundle_row(digest)
+        )
 
     def _fetch_index(self, digest: str) -> bool:
         """Bring the index of a bundle from the site's storage; its chunks come when somebody reads them."""
@@ -444,7 +477,8 @@ class BundleStore:
             fcntl.flock(file, fcntl.LOCK_EX)
             before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
             held = before + self._sum_sibling_sizes()
-            if not anew and size > 0 and held + size > NUMBERS.files_of_owner_max_bytes:
+            is_limited = self.enforces_limits and not anew and size > 0
+            if is_limited and held + size > NUMBERS.files_of_owner_max_bytes:
                 max_bytes = NUMBERS.files_of_owner_max_bytes
                 raise Refusal(
                     "files_full",
@@ -453,7 +487,7 @@ class BundleStore:
                     status=413,
                     hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
                 )
-            if not anew and size > 0 and self.quota_bytes is not None and before + size > self.quota_bytes:
+            if is_limited and self.quota_bytes is not None and before + size > self.quota_bytes:
                 raise Refusal(
                     "quota_exceeded",
                     f"your disk quota leaves {format_byte_size(max(0, self.quota_bytes))} for uploaded files, "

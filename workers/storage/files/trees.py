@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from deployments.spec.formats.archives import coalesce_chunks, set_entry_mtime
+from deployments.spec.formats.archives import build_entry_header, coalesce_chunks
 from deployments.spec.formats.entries import (
     FILE,
     FOLDER,
@@ -30,7 +30,6 @@ from workers.storage.files.seeds import UidGid, record_volume_seed
 from workers.storage.files.store import TREE, BundleStore
 
 LOCK_RETRY_S = 0.1
-TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
 
 
 def make_mode_world_readable(mode: int) -> int:
@@ -108,19 +107,13 @@ def _stream_tar_entries(
     *,
     own: bool,
 ) -> Iterator[bytes]:
-    top = posixpath.normpath(destination).strip("/")
+    top = os.fsencode(posixpath.normpath(destination).strip("/"))
     single, now = store.read_bundle(digest).type == FILE, str(int(time.time()))
     for entry in store.read_entries(digest) if entries is None else entries:
         # A single file gets the name of the destination, not its own.
-        info = tarfile.TarInfo(
-            top if single or not entry.path_segments else f"{top}/{decode_file_name(entry.path)}"
-        )
-        info.type, info.size = TYPES[entry.type], entry.size
-        set_entry_mtime(info, entry.modified or now)
-        info.mode = 0o777 if entry.type == LINK else entry.mode
-        info.linkname = decode_file_name(entry.to)
-        info.uid, info.gid = inside.user if own else resolve_entry_owner(entry, inside.user)
-        yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+        name = top if single or not entry.path_segments else top + b"/" + entry.path
+        owner = inside.user if own else resolve_entry_owner(entry, inside.user)
+        yield build_entry_header(entry, name, owner, now)
         yield from store.content(entry)
         yield b"\0" * (-entry.size % tarfile.BLOCKSIZE)
     yield b"\0" * tarfile.RECORDSIZE

@@ -1,6 +1,6 @@
-"""The logs and results of ended attempts in the site's storage.
+"""The logs of ended attempts in the site's storage.
 
-    deployments/<deployment>/<node>.<allocation>/attempt-<n>/log.tar, and results.tar
+    deployments/<deployment>/<node>.<allocation>/attempt-<n>/log.tar
 
 A copy in the home has the time of the original, so the newer of two is known and retention counts from the same day.
 """
@@ -33,7 +33,6 @@ from workers.streams.log.storage import (
     COMPLETE_MARKER,
     COPY_MARKER,
     PREFIX,
-    RESULTS,
     get_allocation_log_folder,
     get_attempt_folder,
     get_logs_root,
@@ -71,17 +70,13 @@ def _select_attempt_files(allocation: Allocation) -> QuerySet[StoredFile]:
 
 
 def upload_attempt_files(allocation: Allocation) -> None:
-    """Store the logs and the results that the home has of an allocation, and the storage lacks.
+    """Store the logs that the home has of an allocation, and the storage lacks.
 
     Raise StorageUnavailableError.
     """
     if find_current_storage() is None:
         return
-    group, logs, results = (
-        format_deployment_group(allocation.deployment_id),
-        load_stored_attempts(allocation, LOG),
-        load_stored_attempts(allocation, RESULTS),
-    )
+    group, logs = format_deployment_group(allocation.deployment_id), load_stored_attempts(allocation, LOG)
     attempts = sorted({*list_local_log_attempts(allocation), *logs, allocation.attempt})
     for attempt in attempts[-NUMBERS.log_attempts_kept :]:
         folder = get_attempt_folder(allocation, attempt)
@@ -93,25 +88,7 @@ def upload_attempt_files(allocation: Allocation) -> None:
                     objects.upload_objects(
                         group, [ObjectUpload(f"{allocation}/{PREFIX}{attempt}/{LOG}", file, modified_ns)]
                     )
-    # People get only the results of the newest attempt that has any.
-    local_attempts = [
-        attempt for attempt in attempts if (get_attempt_folder(allocation, attempt) / RESULTS).exists()
-    ]
-    newest = max((*local_attempts, *results), default=0)
-    if newest in local_attempts:
-        with (
-            suppress(FileNotFoundError),
-            (get_attempt_folder(allocation, newest) / RESULTS).open("rb") as file,
-        ):
-            modified_ns = os.fstat(file.fileno()).st_mtime_ns
-            if newest not in results or results[newest].modified_ns < modified_ns:
-                objects.upload_objects(
-                    group, [ObjectUpload(f"{allocation}/{PREFIX}{newest}/{RESULTS}", file, modified_ns)]
-                )
-    obsolete_ids = [row.pk for attempt, row in results.items() if attempt < newest]
-    obsolete_ids += [
-        logs[attempt].pk for attempt in attempts[: -NUMBERS.log_attempts_kept] if attempt in logs
-    ]
+    obsolete_ids = [logs[attempt].pk for attempt in attempts[: -NUMBERS.log_attempts_kept] if attempt in logs]
     if obsolete_ids:
         drop_stored_files(list_stored_files().filter(pk__in=obsolete_ids))
 
@@ -122,22 +99,8 @@ def fetch_stored_logs(allocation: Allocation) -> None:
         fetch_attempt_file(row)
 
 
-def fetch_stored_results(allocation: Allocation) -> None:
-    """Bring the stored results of an allocation, unless the home has them. Raise StorageUnavailableError."""
-    if row := find_unfetched_results(allocation):
-        fetch_attempt_file(row)
-
-
-def find_unfetched_results(allocation: Allocation) -> StoredFile | None:
-    """Return the newest stored results of an allocation, if the home lacks them."""
-    rows = load_stored_attempts(allocation, RESULTS)
-    if not allocation.current:
-        rows = {attempt: row for attempt, row in rows.items() if attempt <= allocation.attempt}
-    return rows[max(rows)] if rows and not get_stored_file_path(rows[max(rows)]).exists() else None
-
-
 def fetch_attempt_file(row: StoredFile) -> None:
-    """Bring a log or results into the home, unless it has them. Raise StorageUnavailableError."""
+    """Bring a log or an archive of results into the home, unless it has it. Raise StorageUnavailableError."""
     path = get_stored_file_path(row)
     if _read_newest_mtime_ns(_list_log_files(path.parent) if path.name == LOG else [path]) >= row.modified_ns:
         return

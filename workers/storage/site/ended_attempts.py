@@ -17,8 +17,9 @@ from node.models import Node
 from node.storage.selectors import find_current_storage
 from node.workers.selectors import list_absence_reasons
 from workers.executors.base import Cause
-from workers.remote.results import has_pending_results
 from workers.runtime.task_locks import run_exclusively
+from workers.storage.results.finding import has_pending_results
+from workers.storage.results.store import ResultsStore, is_version_here
 from workers.storage.site import objects
 from workers.storage.site.attempts import unpack_log, upload_attempt_files
 from workers.streams.log.storage import COPY_MARKER, PREFIX, get_allocation_log_folder
@@ -70,6 +71,8 @@ def store_ended_attempts(allocation_id: str) -> None:
         ):
             done.append(attempt.pk)
     upload_attempt_files(allocation)
+    for version in filter(is_version_here, allocation.results_versions.filter(is_final=True)):
+        ResultsStore.for_job(allocation).upload_to_site_storage(version.digest)
     AllocationAttempt.objects.filter(pk__in=done).update(stored=True)
 
 

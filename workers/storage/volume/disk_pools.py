@@ -1,12 +1,11 @@
 """Measures the pools on which jobs with the disk limit `free` draw. `deployments.rules.free_disk` explains them.
 
-Snapshots of results are in their owner's file store, which the ledger and the quota count as a volume.
+Stored results are in their owner's file store, which the ledger and the quota count as a volume.
 """
 
 from __future__ import annotations
 
 import shutil
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +17,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.full_disk import find_engine_root
 from deployments.lifecycle.allocation.selectors import load_last_disk_use
-from deployments.models import Allocation, Contract
+from deployments.models import Allocation, Contract, ResultsVersion
 from deployments.rules.free_disk import DiskPool, DiskUse
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import FREE
@@ -27,8 +26,7 @@ from deployments.storage.volume.selectors import load_disk_quota
 from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
-from node.models import GuestOutput, Node, Reservation
-from workers.storage.files.stored_results import sum_archive_bytes_by_deployment
+from node.models import Node, Reservation
 
 
 class RealDisk(NamedTuple):
@@ -59,20 +57,16 @@ def measure_disk_at(folder: Path) -> RealDisk:
 
 def measure_disk_pools(node: Node, uses: Mapping[Allocation, DiskUse], disk: RealDisk) -> list[DiskPool]:
     """Return the pools of the node's jobs, the real disk first. `uses` has all running allocations of the node."""
-    archives_by_owner, archives_by_contract = _sum_archive_bytes(node)
     view = ledger(node)
-    # The pool subtracts all archives as they are on the disk now, so those in the ledger must not count again.
-    in_ledger = GuestOutput.objects.filter(node=node).aggregate(size=Sum("results_bytes"))["size"] or 0
     pools = [
         DiskPool(
             f"the disk of {node.name}, which keeps {format_byte_size(disk.reserve_bytes)} free for its owner",
             disk.free_bytes - disk.reserve_bytes - sum(use.copy_bytes for use in uses.values()),
             {allocation.pk for allocation in uses},
         ),
-        _build_pool(
+        DiskPool.from_unreserved(
             f"the {format_byte_size(view.onboarded.disk_bytes)} that {node.name} offers",
-            max(0, view.unused_disk_bytes + in_ledger),
-            archives_by_owner.total(),
+            max(0, view.unused_disk_bytes),
             list(uses.values()),
         ),
     ]
@@ -80,21 +74,16 @@ def measure_disk_pools(node: Node, uses: Mapping[Allocation, DiskUse], disk: Rea
     for owner in {job.owner for job in jobs}:
         owned = [use for allocation, use in uses.items() if allocation.owner_id == owner.pk]
         for name, unreserved_bytes in iter_owner_limits(node, owner, view.onboarded):
-            pools.append(_build_pool(name, unreserved_bytes, archives_by_owner[owner.pk], owned))
+            pools.append(DiskPool.from_unreserved(name, unreserved_bytes, owned))
     for contract in {job.contract for job in jobs if job.contract}:
         if limit := contract.paper.terms.resource_configuration.disk:
             covered = [use for allocation, use in uses.items() if allocation.contract_id == contract.pk]
             name = f"the {format_byte_size(limit.size)} of {contract}"
             unreserved_bytes = limit.size - _sum_contract_reservations(contract)
             unreserved_bytes -= _sum_excess_elsewhere(node, Q(contract=contract))
-            pools.append(_build_pool(name, unreserved_bytes, archives_by_contract[contract.pk], covered))
+            unreserved_bytes -= _sum_contract_results(node, contract)
+            pools.append(DiskPool.from_unreserved(name, unreserved_bytes, covered))
     return pools
-
-
-def _build_pool(name: str, unreserved_bytes: int, archive_bytes: int, uses: list[DiskUse]) -> DiskPool:
-    if archive_bytes:
-        name += f" (stored results take {format_byte_size(archive_bytes)})"
-    return DiskPool.from_unreserved(name, unreserved_bytes - archive_bytes, uses)
 
 
 def iter_owner_limits(
@@ -129,14 +118,9 @@ def _sum_contract_reservations(contract: Contract) -> int:
     return sum(Resources.parse(granted).disk_bytes for granted in active.values_list("granted", flat=True))
 
 
-def _sum_archive_bytes(node: Node) -> tuple[Counter[int], Counter[str | None]]:
-    """Return the size of the stored results of work that ran on the node, by owner and by contract."""
-    sizes = sum_archive_bytes_by_deployment()
-    by_owner: Counter[int] = Counter()
-    by_contract: Counter[str | None] = Counter()
-    rows = Allocation.objects.filter(node=node).values_list("deployment", "owner", "contract")
-    for deployment_id, owner_id, contract_id in rows if sizes else ():
-        size = sizes.pop(deployment_id, 0)
-        by_owner[owner_id] += size
-        by_contract[contract_id] += size
-    return by_owner, by_contract
+def _sum_contract_results(node: Node, contract: Contract) -> int:
+    """Return the size of the results that the work of a contract has stored on the node."""
+    versions = ResultsVersion.objects.filter(
+        allocation__node=node, allocation__contract=contract, is_final=True
+    )
+    return versions.exclude(digest="").aggregate(size=Sum("size_bytes"))["size"] or 0

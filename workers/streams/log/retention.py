@@ -1,4 +1,4 @@
-"""Removes stored logs and results that are too old or too large together, or whose deployment has been deleted."""
+"""Removes stored logs that are too old or too large together, or whose deployment has been deleted."""
 
 from __future__ import annotations
 
@@ -18,14 +18,12 @@ from deployments.models import Deployment, Job
 from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files, drop_stored_group
-from node.workers.rules import is_on_worker_node
 from workers.storage.site.attempts import format_deployment_group, get_stored_file_path
-from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS, RESULTS_OVER_MARKER, get_logs_root
+from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS_ARCHIVE, get_logs_root
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
 YOUNG_S = 600.0
-RESULT_FILES = (RESULTS, RESULTS_OVER_MARKER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,10 +74,8 @@ def enforce_log_retention(now: datetime) -> int:
     rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
         list(folders)
     )
-    late = now.timestamp() - NUMBERS.remote_logs_late_s
     removed_count, waiting = 0, _find_waiting_jobs(now)
     ended: list[RetainedOutput] = []
-    results: list[RetainedOutput] = []
     for name, path in folders.items():
         if name not in rows:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
@@ -90,14 +86,7 @@ def enforce_log_retention(now: datetime) -> int:
                 replace(output, ageless=row.is_array_task)
                 for output in _list_attempt_logs(path, row.owner_id)
             )
-            # These results are the only copy until the host node or the orchestrator has fetched them.
-            awaited = is_on_worker_node() or bool(row.site)
-            due = (output for output in _list_results(path, row.owner_id) if not awaited or output.at < late)
-            results += (replace(output, ageless=row.is_array_task) for output in due)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    for output in select_outputs_to_remove(results, **limits, max_bytes=NUMBERS.results_kept_max_bytes):
-        logger.info("removing the results %s", output.path)
-        _remove_results(output.path)
     for output in select_outputs_to_remove(ended, **limits, max_bytes=NUMBERS.log_kept_max_bytes):
         logger.info("removing the stored log %s", output.path)
         _remove_log(output.path)
@@ -131,36 +120,20 @@ def _sweep_site_storage(now: datetime) -> None:
         for path, file in files.items()
         if (row := rows.get(names[path])) and not row.expected_to_run and row.pk not in waiting
     ]
-    late = now.timestamp() - NUMBERS.remote_logs_late_s
-    logs = [output for output in ended if output.path.name != RESULTS]
-    # The orchestrator of a job may not have fetched its results yet.
-    results = [
-        output
-        for output in ended
-        if output.path.name == RESULTS and (output.at < late or not rows[names[output.path]].site)
-    ]
+    logs = [output for output in ended if output.path.name != RESULTS_ARCHIVE]
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    for output in select_outputs_to_remove(results, **limits, max_bytes=NUMBERS.results_kept_max_bytes):
-        _remove_results(output.path)
-        drop_stored_files(list_stored_files(files[output.path].group).filter(name=files[output.path].name))
     for output in select_outputs_to_remove(logs, **limits, max_bytes=NUMBERS.log_kept_max_bytes):
         _remove_log(output.path.parent)
         drop_stored_files(list_stored_files(files[output.path].group).filter(name=files[output.path].name))
 
 
-def _remove_results(path: Path) -> None:
-    path.unlink(missing_ok=True)
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    path.with_name(RESULTS_OVER_MARKER).touch()  # or results from elsewhere would come again
-
-
 def _remove_log(folder: Path) -> None:
-    """Remove the log of an attempt. Its results have limits of their own, so large logs of others do not cost them."""
-    if not any((folder / name).exists() for name in RESULT_FILES):
+    """Remove the log of an attempt, but not results that wait for their conversion."""
+    if not (folder / RESULTS_ARCHIVE).exists():
         shutil.rmtree(folder, ignore_errors=True)
         return
     for path in list(folder.rglob("*")):
-        if path.name not in RESULT_FILES and not path.is_dir():
+        if path.name != RESULTS_ARCHIVE and not path.is_dir():
             path.unlink(missing_ok=True)
 
 
@@ -175,7 +148,7 @@ def _list_attempt_logs(folder: Path, owner: int) -> Iterator[RetainedOutput]:
         )
         for log_folder in log_folders:
             inside = [path for path in log_folder.rglob("*") if path.is_file() and not path.is_symlink()]
-            files = [path.stat() for path in inside if path.name not in (*RESULT_FILES, COPY_MARKER)]
+            files = [path.stat() for path in inside if path.name not in (RESULTS_ARCHIVE, COPY_MARKER)]
             if files:
                 yield RetainedOutput(
                     log_folder,
@@ -183,10 +156,3 @@ def _list_attempt_logs(folder: Path, owner: int) -> Iterator[RetainedOutput]:
                     sum(stat.st_size for stat in files),
                     owner,
                 )
-
-
-def _list_results(folder: Path, owner: int) -> Iterator[RetainedOutput]:
-    """Yield the stored results of each attempt. They may be far larger than all logs, and have a limit of their own."""
-    for path in folder.glob(f"*/{PREFIX}*/{RESULTS}"):
-        status = path.stat()
-        yield RetainedOutput(path, status.st_mtime, status.st_size, owner)

@@ -31,10 +31,8 @@ from workers.streams.log.files import MISSING, NAMES
 
 logger = logging.getLogger(__name__)
 PREFIX = "attempt-"
-# The archive with the results of an attempt, beside its log; see `workers.storage.files.results`.
-RESULTS = "results.tar"
-# This file says that no results will come from another node or site.
-RESULTS_OVER_MARKER = ".results-over"
+# Releases up to 0.6 kept the results of an attempt beside its log; see `workers.storage.results.conversion`.
+RESULTS_ARCHIVE = "results.tar"
 # This file says that all of a log has come from another site.
 COMPLETE_MARKER = ".whole"
 # This file says that a log has come from another node, or from the site's storage.
@@ -250,8 +248,6 @@ def _link_newest_attempt(folder: Path, attempt: int) -> None:
 def _drop_oldest(allocation: Allocation) -> None:
     folder = get_allocation_log_folder(allocation)
     attempts = [folder / f"{PREFIX}{attempt}" for attempt in list_local_log_attempts(allocation)]
-    # A job continues with its newest results, however many attempts have failed to start since.
-    newest_results = next((path for path in reversed(attempts) if (path / RESULTS).exists()), None)
     for path in attempts[: -NUMBERS.log_attempts_kept]:
-        if path != newest_results:
+        if not (path / RESULTS_ARCHIVE).exists():
             shutil.rmtree(path, ignore_errors=True)

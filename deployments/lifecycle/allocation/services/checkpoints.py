@@ -1,10 +1,10 @@
 """Passes the results of a job on from attempt to attempt.
 
 A node stores the results of each attempt that ran, and gives the newest to the next one (`find_saved_results`). To
-continue on another machine, a job needs a *checkpoint*, which is a bundle of those results on the job's site:
+continue on another machine, a job needs a *checkpoint*, which is the digest of such a version on the job's site:
 
 1. When an instance is retired, or paused by its provider, its checkpoint becomes due.
-2. Once its results have come, a worker makes the bundle. A successor on another machine waits for that.
+2. Once its results have come, a worker chooses the version. A successor on another machine waits for that.
 3. The successor inherits the digest, and its node copies the bundle into the container like an upload.
 
 Results are always passed on, unless `discard_results` has ended their line.
@@ -24,13 +24,12 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules.results import starts_empty
-from deployments.models import Allocation, Deployment, DeploymentEvent, ResultsCopy
+from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, RESTORED_BY_NODE, Resume
 from deployments.services.deadlines import renew_deadlines
 from deployments.services.timeline import record_timeline_event
-from deployments.spec.formats.results import AttemptResults
 from deployments.statements.results import (
     CheckpointFailed,
     ResultsDiscarded,
@@ -45,43 +44,37 @@ KEEP_RESULTS: Final = "workers.tasks.streams.keep_results"
 NOT_DUE: Final = {"checkpoint_due": None, "checkpoint_problem": None}
 
 
-def find_saved_results(instance: Allocation) -> AttemptResults | None:
-    """Return the record of the newest results that a job has left on the instance's machine, unless discarded."""
-    return next(iter_saved_results(instance), None)
-
-
-def iter_saved_results(instance: Allocation) -> Iterator[AttemptResults]:
-    """Yield the records of the results that a job has left on the instance's machine, the newest first."""
-    events = DeploymentEvent.objects.filter(
-        deployment=instance.deployment_id,
-        kind=EventKind.RESULTS,
-        allocation__name=instance.name,
-        allocation__node=instance.node_id,
-    )
-    records = map(AttemptResults.parse, events.order_by("-pk").values_list("data", flat=True))
-    # The results of an earlier attempt can arrive from another site after those of a later one.
-    for results in sorted(records, key=lambda results: results.attempt, reverse=True):
-        if results.attempt < (instance.results_since or 0):
-            break
-        if any(results.places) or results.losses:
-            yield results
-
-
-def find_last_copy(instance: Allocation) -> ResultsCopy | None:
-    """Return the newest complete copy that this site took while the job ran on the instance's machine."""
-    return ResultsCopy.objects.filter(
+def list_continuable_versions(instance: Allocation) -> QuerySet[ResultsVersion]:
+    """Return the versions that a job has written on the instance's machine, the newest first, unless discarded."""
+    return ResultsVersion.objects.filter(
         allocation__deployment=instance.deployment_id,
         allocation__name=instance.name,
         allocation__node=instance.node_id,
         attempt__gte=instance.results_since or 0,
-    ).first()
+    )
+
+
+def find_saved_results(instance: Allocation) -> ResultsVersion | None:
+    """Return the newest results that an attempt has left on the instance's machine, unless discarded."""
+    return next(iter_saved_results(instance), None)
+
+
+def iter_saved_results(instance: Allocation) -> Iterator[ResultsVersion]:
+    """Yield the results that attempts have left on the instance's machine, the newest first."""
+    versions = list_continuable_versions(instance).filter(is_final=True)
+    return (version for version in versions if any(version.places) or version.record.losses)
+
+
+def find_last_copy(instance: Allocation) -> ResultsVersion | None:
+    """Return the newest complete copy that this site took while the job ran on the instance's machine."""
+    return list_continuable_versions(instance).filter(is_final=False).first()
 
 
 def require_complete_results(instance: Allocation) -> None:
     """Raise Refusal if the next attempt of a job would lack a part of its newest results."""
     saved = find_saved_results(instance) if instance.resume in RESTORED_BY_NODE else None
-    if saved is not None and saved.losses:
-        raise build_incomplete_results_refusal(instance, "; ".join(saved.losses))
+    if saved is not None and saved.record.losses:
+        raise build_incomplete_results_refusal(instance, "; ".join(saved.record.losses))
 
 
 def build_incomplete_results_refusal(instance: Allocation, reason: str) -> Refusal:
@@ -153,7 +146,7 @@ def store_checkpoint_problem(instance: Allocation, problem: str) -> None:
 
 
 def _select_due_attempt(instance: Allocation) -> QuerySet[Allocation]:
-    """Select the instance, unless its provider has resumed it while the worker made the bundle."""
+    """Select the instance, unless its provider has resumed it while the worker chose the version."""
     return list_due_checkpoints().filter(pk=instance.pk, attempt=instance.attempt)
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from django.db import transaction
-from django.db.models import Count
+from django.db.models import Count, OuterRef, Subquery, Value
+from django.db.models.functions import Coalesce
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.retention import delete_in_batches
-from deployments.models import Allocation, AllocationSample, DeploymentEvent
+from deployments.models import Allocation, AllocationSample, DeploymentEvent, ResultsVersion
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 
@@ -23,6 +24,11 @@ def prune_replaced_instances(now: datetime) -> int:
     # Usage is counted from the samples within hours. Exec sessions and held results have times of their own.
     counted = replaced.filter(ended_at__lt=now - timedelta(seconds=NUMBERS.allocation_samples_raw_s))
     unneeded = counted.filter(held_bytes=0, exec_sessions=None).exclude(reason=Cause.UNCONFIRMED)
+    # The newest results of a job may be those of an instance that it has left.
+    newest = ResultsVersion.objects.filter(
+        allocation__deployment=OuterRef("deployment"), allocation__name=OuterRef("name")
+    ).exclude(digest="")
+    unneeded = unneeded.exclude(pk=Coalesce(Subquery(newest.values("allocation")[:1]), Value("")))
     over_limit = (
         replaced.order_by().values("deployment", "name").annotate(rows=Count("pk")).filter(rows__gt=maximum)
     )

@@ -54,7 +54,7 @@ RESOURCE_LIMITS = "resource_limits"
 BUNDLES = "bundles"
 SECRETS, KEYS = "secrets", "keys"
 BUILD_SECRETS = "build_secrets"
-RESULTS = "results"
+RESULTS, KEEP_CHANGES = "results", "keep_changes"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
 WAIT_FOR = "wait_for"
@@ -80,7 +80,7 @@ FEATURES: Final = WORKLOAD_FEATURES | {
         KEYS,
     ),
     *(RESULTS, DOWNLOADS, BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP),
-    *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT),
+    *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT, KEEP_CHANGES),
 }
 
 
@@ -433,6 +433,8 @@ def _iter_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Ite
             yield GPU_MINIMUMS
         if allocation.results:
             yield RESULTS
+        if allocation.keep_changes:
+            yield KEEP_CHANGES
         if any(LIMIT in details for details in allocation.resources.without_free_disk().details.values()):
             yield RESOURCE_LIMITS
         if allocation.healthcheck is not None and allocation.healthcheck.on_unhealthy == KEEP:

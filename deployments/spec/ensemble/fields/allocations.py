@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -50,6 +51,7 @@ CONDITIONS: Final = (STARTED, HEALTHY, COMPLETED)
 # Docker's policies that do not restart a container after exit code 0.
 MAY_COMPLETE: Final = ("no", "on-failure")
 _LABEL_HINT: Final = "letters, digits and inner hyphens, at most 63"
+FOLDER_PATH = re.compile(r"(/(?!\.\.?(/|$))[^/\0]+)+")
 
 
 class AllocationType(StrEnum):
@@ -216,6 +218,10 @@ class AllocationSpec(Spec):
         field_types.text_list(single="write `results: [out]`"),
         "files and folders that the site keeps when the allocation ends",
     )
+    keep_changes: str = declare_field(
+        field_types.text(),
+        "an absolute folder: the files that the allocation creates or changes in it are results, too",
+    )
     fresh_results: bool = declare_field(
         field_types.flag(), "task: every attempt starts without the results of the earlier ones"
     )
@@ -270,7 +276,14 @@ class AllocationSpec(Spec):
             reader.error(
                 "ready_when", "a service does not complete", "write `type: task`, or a `healthcheck`"
             )
-        _check_results(reader, self.results, self.executor)
+        # The folder of the changes is the last of the results, so that all code which stores them sees it.
+        results = (
+            *(path for path in self.results if path != self.keep_changes),
+            *filter(None, [self.keep_changes]),
+        )
+        _check_results(reader, results, self.executor)
+        if self.keep_changes and not FOLDER_PATH.fullmatch(self.keep_changes):
+            reader.error("keep_changes", "it is no absolute path of a folder", "write `keep_changes: /work`")
         if self.workload.python:
             _check_python(reader, self)
         if self.move_after_ns:
@@ -283,6 +296,7 @@ class AllocationSpec(Spec):
         implied = dict.fromkeys([*self.wait_for, *filter(None, [self.network_owner])])
         return replace(
             self,
+            results=results,
             # A version has all copies that may ever run. `apply_replica_counts` leaves those that are wanted now.
             replicas=(self.autoscale.max or 1) if self.autoscale and not self.copy_of else self.replicas,
             failure_recovery="one_for_one" if restarts else self.failure_recovery,
@@ -323,11 +337,20 @@ class AllocationSpec(Spec):
         return self.max_runtime_ns / 1e9
 
     @property
+    def named_results(self) -> tuple[str, ...]:
+        """Its results without the folder of `keep_changes`."""
+        return self.results[:-1] if self.keep_changes else self.results
+
+    @property
     def keeps_results(self) -> bool:
         """Whether an attempt can start with the results of the one before. Only a container can be given files."""
         if self.fresh_results or self.workload.read_only:
             return False
-        return self.type == AllocationType.TASK and self.abilities.receives_files and bool(self.results)
+        return (
+            self.type == AllocationType.TASK
+            and self.abilities.receives_files
+            and bool(self.results or self.keep_changes)
+        )
 
     @property
     def drain_s(self) -> float:

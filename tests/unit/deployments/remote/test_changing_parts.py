@@ -50,7 +50,7 @@ from tests.support.deployments.fake_provider import (
 from tests.support.deployments.remote_pair import pair
 from tests.support.deployments.updates import change_ensemble
 from tests.support.node.messaging import LocalSite
-from workers.remote.results import SiteResultsSource
+from workers.remote.results import request_version
 
 __all__ = ["pair"]
 
@@ -340,11 +340,11 @@ def test_messages_name_the_round_of_an_instance(
     given_back(there, pair)
     collect_bids(pair)
     step_parts(pair)
-    there.odd |= {"logs": {}, "exec": {}, "results": {}}
+    there.odd |= {"logs": {}, "exec": {}, "version": {}}
     for row in Allocation.objects.filter(name="one"):
         for what in ("logs", "exec"):
             route_to_allocation(row, what, {})
-        SiteResultsSource(row, there.other.did).fetch_info()
+        request_version(row, there.other.did)
         assert {one.payload()["AllocName"] for one in there.other.seen[-3:]} == {f"n.one~{row.round}"}
     # Both may wait for their start at once.
     Allocation.objects.filter(name="one").update(status="pending")

@@ -17,7 +17,7 @@ from deployments.lifecycle.allocation.services.checkpoints import (
     store_checkpoint_problem,
 )
 from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import BidRequest, Part, ResultsCopy
+from deployments.models import BidRequest, Part, ResultsVersion
 from deployments.monitoring.progress.selectors import load_job_progress
 from deployments.operations.move import offline_jobs
 from deployments.operations.move.services import move_deployment, plan_move
@@ -264,7 +264,9 @@ def test_leased_job_is_not_resumed_by_its_lender(here, there):
 
 def lose_lender(machine, here, there, seconds=600, **fields):
     deployment = run_job(here, there, spec={"peer": there.peer_id}, **fields)
-    ResultsCopy.objects.create(allocation=deployment.instances.get(), attempt=1, digest=FIRST, size_bytes=1)
+    ResultsVersion.objects.create(
+        allocation=deployment.instances.get(), attempt=1, digest=FIRST, size_bytes=1
+    )
     switch_off(machine, there, seconds)
     Node.objects.update(last_seen_at=timezone.now())
     offer_own_machine(here)

@@ -12,16 +12,15 @@ from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.reports import respond_with_job_report
 from deployments.rules.pins import dump_pins
-from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.spec.python.pins import Pins
 from deployments.statements.requests import StopRequested
-from deployments.storage.files.services import record_results
 from node.models import Node, Onboarding, Peer
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, machine
 from tests.support.deployments.eviction import take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.deployments.offline_sites import stay_on
+from tests.support.results import store_results
 from workers.runner.request import build_work_order
 
 __all__ = ["machine"]
@@ -47,9 +46,7 @@ def run_job(guest, resume="unattended", leased=False):
 
 
 def end_attempt(guest, cause="stopped", number=1, left_out=()):
-    record_results(
-        guest.row("main", number), AttemptResults(1, ("/work/out",), tuple(map(Omission, left_out)))
-    )
+    store_results(guest.row("main", number), "/work/out", "0=1", left_out=left_out)
     factories.report_ended(guest.row("main", number), cause, None)
     deployment_advance(guest.key)
 

@@ -54,7 +54,7 @@ def test_job_that_may_go_on_has_space_to_store_and_restore_its_results(
         (not choose_jobs_to_stop([use], [pool])) == fits == (estimate_disk_limit(use, pool) >= use.used_bytes)
     )
 
-    resumed = DiskUse("job", 0, results + scratch, True, results_bytes=results, archive_bytes=results)
+    resumed = DiskUse("job", 0, results + scratch, True, results_bytes=results, stored_bytes=results)
     assert DiskPool.from_unreserved("offer", size - results, [resumed]).left_bytes == pool.left_bytes
 
 

@@ -21,9 +21,10 @@ from deployments.models import Allocation, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine
 from dmsweb.sockets.live import filter_allowed_groups
 from tests.support.deployments import factories
+from tests.support.results import store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
 from tests.support.web.deployment_form import NEW, SUMMARY, make_form_data
-from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
+from workers.streams.log.storage import store_log_pieces
 
 __all__ = ["executors_and_no_probe"]
 
@@ -166,9 +167,7 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
     row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
     long = b"a long log\n" * 100_000
     store_log_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
-    with tarfile.open(get_attempt_folder(row, row.attempt) / RESULTS, "w") as left:
-        for name in ("out/empty", "../../1/results/planted"):
-            left.addfile(tarfile.TarInfo(name))
+    store_results(row, "/out", "0/empty=")
 
     async def read(answer: Any) -> bytes:
         return b"".join([chunk async for chunk in answer])

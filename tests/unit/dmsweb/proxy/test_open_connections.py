@@ -45,7 +45,15 @@ from tests.support.source_packages import SOURCE_PACKAGES
 from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.share_matrix import TEAM, ShareScene
 from tests.support.web.socket_client import PATIENCE_S
-from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
+from tests.unit.dmsweb.open_connections import (
+    HTTP_PORT,
+    SOCKET_PORT,
+    Behind,
+    Connection,
+    Headers,
+    ResultsBehind,
+    serving,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 # Each connection: its kind, and the route or module that serves it.
@@ -59,7 +67,7 @@ SERVED_BY = {
     "long log": "deployments/lifecycle/allocation/logs.py",
     "file": "deployments/access/browse/responses.py",
     "volume file": "deployments/access/browse/responses.py",
-    "results": "deployments/storage/files/views.py",
+    "results": "deployments/storage/results/views.py",
     "array results": "deployments/pages/arrays/results.py",
     "costs": "deployments/billing/cost/views/tables.py",
     "upload": "dmsweb/api/uploads.py",
@@ -166,8 +174,9 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
     check_every(monkeypatch, 10 * PATIENCE_S)  # only an announcement ends a connection in time
     monkeypatch.setattr(WORKER_INTERFACES, "probe", None, raising=False)
-    for name in ("logs", "terminals", "results"):
-        monkeypatch.setattr(WORKER_INTERFACES, name, Behind(tmp_path / "results.tar"))
+    for name in ("logs", "terminals"):
+        monkeypatch.setattr(WORKER_INTERFACES, name, Behind())
+    monkeypatch.setattr(WORKER_INTERFACES, "results", ResultsBehind(tmp_path))
     async with serving() as ports:
         monkeypatch.setattr(WORKER_INTERFACES, "connections", ports)
         yield

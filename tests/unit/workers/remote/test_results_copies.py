@@ -26,7 +26,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.services import ensure_peer_identity
 from deployments.access.worker_interfaces import ExecCommand
-from deployments.models import Allocation, Deployment, Job, LendingPause, Part, Quota, ResultsCopy
+from deployments.models import Allocation, Deployment, Job, LendingPause, Part, Quota, ResultsVersion
 from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.results.summary import ResultsSummary, summarize_results
 from deployments.remote.lending.transfer_rate import GuestRateLimit
@@ -34,9 +34,10 @@ from deployments.remote.services.grants import grant_ensemble_access
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, LINK, BundleEntry
 from deployments.spec.formats.results import AttemptResults
 from deployments.statements.results import ResultsCopyFailed
-from deployments.storage.files import results_copies as copy_services
 from deployments.storage.files.messages import SnapshotResponse
-from deployments.storage.files.services import get_upload_store, list_file_digests_in_use, record_results
+from deployments.storage.files.services import get_upload_store, list_file_digests_in_use
+from deployments.storage.results import copies as copy_services
+from deployments.storage.results.versions import record_results
 from deployments.storage.volume.disk_limits import DiskLimit
 from deployments.storage.volume.selectors import list_allocations_with_uploads
 from dmsweb.backup.rows import collect_uploaded_files, mark_rows_without_files
@@ -45,21 +46,22 @@ from node.actors.dispatch import get_behavior, run_and_audit_handler
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.services.peers import upsert_peer
+from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.node.remote_logs import here, row, there
+from tests.support.results import store_results
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from workers.executors.base import ExecutionState
 from workers.remote import results_copies
 from workers.storage.browse.local_process import FileProcess, build_program_argument
-from workers.storage.browse.offline_results import find_offline_results
-from workers.storage.files import snapshot_folders, snapshots
 from workers.storage.files.bundle_builder import BundleBuilder, store_folder_bundle
-from workers.storage.files.checkpoints import add_checkpoint_paths
 from workers.storage.files.removal import remove_folder
 from workers.storage.files.store import BundleStore
+from workers.storage.results import snapshot_folders, snapshots
+from workers.storage.results import store as results_store
+from workers.storage.results.browsing import find_offline_results
 from workers.streams import site_download
-from workers.streams.log.storage import RESULTS, get_attempt_folder
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["here", "row", "there"]
@@ -138,7 +140,7 @@ def run_round(job) -> None:
 
 
 def read_copies(job, name: str = "weights") -> list[bytes | None]:
-    return [job.store.file(copy.digest, f"0/{name}", 1 << 30) for copy in ResultsCopy.objects.all()]
+    return [job.store.file(copy.digest, f"0/{name}", 1 << 30) for copy in ResultsVersion.objects.all()]
 
 
 def list_reports(job) -> list[str]:
@@ -160,17 +162,17 @@ def test_only_changed_chunks_are_sent_and_two_copies_are_kept(job):
 
 def test_unchanged_results_renew_the_newest_copy(job):
     run_round(job)
-    first = ResultsCopy.objects.get()
+    first = ResultsVersion.objects.get()
     run_round(job)
     assert (job.sent, first.attempt, first.places) == ([], 1, ["/work/out"])
-    assert ResultsCopy.objects.get().taken_at > first.taken_at
+    assert ResultsVersion.objects.get().taken_at > first.taken_at
 
 
 def test_checkpoint_given_to_a_successor_outlives_its_copy_row(job):
     for number in range(3):
         (job.out / "weights").write_bytes(b"%d" % number)
         run_round(job)
-        Allocation.objects.filter(checkpoint=None).update(checkpoint=ResultsCopy.objects.first().digest)
+        Allocation.objects.filter(checkpoint=None).update(checkpoint=ResultsVersion.objects.first().digest)
     assert job.store.file(Allocation.objects.get().checkpoint, "0/weights", 1) == b"0"
 
 
@@ -205,9 +207,7 @@ def test_interrupted_round_continues_with_the_same_snapshot(job, monkeypatch):
     "change", [{"status": "pending"}, {"desired": "retire"}, {"desired_attempt": 2}, {"current": False}]
 )
 def test_attempt_that_ends_during_the_round_leaves_no_copy(job, monkeypatch, change):
-    monkeypatch.setattr(
-        results_copies, "sync_file_system", lambda folder: Allocation.objects.update(**change)
-    )
+    monkeypatch.setattr(results_store, "sync_file_system", lambda folder: Allocation.objects.update(**change))
     run_round(job)
     assert (bool(job.sent), read_copies(job)) == (True, [])
 
@@ -235,11 +235,11 @@ def test_copies_pause_while_the_lender_has_taken_the_machine_back(job, there):
     Allocation.objects.update(owner=ensure_peer_identity(there.did))
     LendingPause.objects.create(gpu="GPU-1", evicts=True)
     run_round(job)
-    assert not ResultsCopy.objects.exists()
+    assert not ResultsVersion.objects.exists()
     assert results_copies.load_round(job.row).due_at - time.time() <= 60
     LendingPause.objects.update(gpu="", evicts=False)
     run_round(job)
-    assert ResultsCopy.objects.exists()
+    assert ResultsVersion.objects.exists()
 
 
 def test_copy_that_does_not_fit_is_reported_once_until_one_fits(job):
@@ -250,7 +250,7 @@ def test_copy_that_does_not_fit_is_reported_once_until_one_fits(job):
         assert list_reports(job) == ["the owner's quota leaves space for 0 B"] * reports
         Quota.objects.all().delete()
         run_round(job)
-        assert ResultsCopy.objects.count() == reports
+        assert ResultsVersion.objects.count() == reports
         (job.out / "weights").write_bytes(b"newer")
 
 
@@ -267,16 +267,17 @@ def test_snapshot_that_does_not_fit_is_reported_on_the_site_of_the_job(job, monk
 )
 def test_snapshot_of_a_hostile_lender_does_not_become_a_copy(job, tmp_path, monkeypatch, trick):
     builder = BundleBuilder(store := BundleStore(tmp_path / "hostile"))
-    add_checkpoint_paths(builder, ["/etc" if trick == "other paths" else "out"])
+    paths = json.dumps(["/etc" if trick == "other paths" else "out"])
+    builder.add([make_archive(f"paths.json={paths}").read()])
     if trick == "link at the top":
         builder.add_entry(BundleEntry(b"0", LINK, to=b"paths.json"))
-    builder.add_file("1" if trick == "other entry" else "0", b"content")
+    builder.add([make_archive("1=content" if trick == "other entry" else "0=content").read()])
     places = {"relative place": ["../out"], "no places": []}.get(trick, ["/work/out"])
     response = SnapshotResponse.model_construct(bundle=builder.finish().digest, places=places)
     monkeypatch.setattr(snapshots.SiteSnapshots, "request", lambda *_: response)
     monkeypatch.setattr(snapshots, "get_snapshot_folder", lambda allocation: store.root)
     run_round(job)
-    assert not ResultsCopy.objects.exists()
+    assert not ResultsVersion.objects.exists()
     assert not results_copies.load_round(job.row).is_due()
 
 
@@ -293,7 +294,7 @@ def test_lender_cannot_send_more_than_it_has_announced(job, tmp_path, monkeypatc
         snapshots.SiteSnapshots, "read_chunks", lambda self, row, digest, chunks: map(store.read, chunks)
     )
     run_round(job)
-    assert not ResultsCopy.objects.exists()
+    assert not ResultsVersion.objects.exists()
     assert job.store.size < 3 * BUNDLE_CHUNK_BYTES
 
 
@@ -315,13 +316,12 @@ def test_job_with_a_copy_uses_the_volume_that_holds_it(job):
 def test_final_results_of_a_finished_job_replace_its_copies(job):
     run_round(job)
     Allocation.objects.update(status="completed")
-    record_results(job.row, AttemptResults(1, ("/work/out",)))
+    record_results(job.row, AttemptResults(1, ("/work/out",)), "0" * 64)
     results_copies.delete_superseded_copies(job.row.pk)
-    assert ResultsCopy.objects.exists()
-    (archive := get_attempt_folder(job.row, 1) / RESULTS).parent.mkdir(parents=True)
-    archive.touch()
+    assert ResultsVersion.objects.count() == 2
+    store_results(job.row, "/work/out", "0/weights=final")
     results_copies.delete_superseded_copies(job.row.pk)
-    assert not ResultsCopy.objects.exists()
+    assert ResultsVersion.objects.get().is_final
 
 
 def test_backup_leaves_copies_out_and_a_restore_forgets_them(job, tmp_path):
@@ -330,7 +330,7 @@ def test_backup_leaves_copies_out_and_a_restore_forgets_them(job, tmp_path):
     assert not any(path.is_relative_to(job.store.root) for path in collect_uploaded_files(home).values())
     for restored_home, is_kept in ((home, True), (tmp_path / "restored", False)):
         mark_rows_without_files([restored_home], logs=True)
-        assert ResultsCopy.objects.exists() == is_kept
+        assert ResultsVersion.objects.exists() == is_kept
 
 
 def test_copies_of_an_ended_job_expire_with_their_files(job):
@@ -340,7 +340,7 @@ def test_copies_of_an_ended_job_expire_with_their_files(job):
         Deployment.objects.update(status=status)
         copy_services.prune_results_copies(later)
         job.store.discard_transient_bundles(list_file_digests_in_use(), time.time() + 1)
-        assert (ResultsCopy.objects.exists(), job.store.size > 0) == (is_kept, is_kept)
+        assert (ResultsVersion.objects.exists(), job.store.size > 0) == (is_kept, is_kept)
 
 
 def test_only_jobs_on_online_machines_of_current_releases_are_copied(job, here):
@@ -376,7 +376,7 @@ def test_files_come_from_the_copy_only_while_the_machine_is_off(job):
     run_round(job)
     assert find_offline_results(job.row) is None
     Part.objects.update(left_at=timezone.now())
-    ResultsCopy.objects.update(taken_at=timezone.now() - timedelta(hours=3))
+    ResultsVersion.objects.update(taken_at=timezone.now() - timedelta(hours=3))
 
     facts, _ = read_files(job, "look", "/", "0", "10")
     assert [entry["name"] for entry in facts["entries"]] == ["work"]
@@ -408,16 +408,13 @@ def test_newest_results_are_listed_from_the_copy_while_the_job_cannot_be_read(jo
     model.objects.update(**change)
     summary = summarize(job)
     assert [(file.name, file.size_bytes) for file in summary.files] == [("out/weights", len(WEIGHTS))]
-    assert (summary.is_from_copy, summary.copy.taken_at) == (True, ResultsCopy.objects.get().taken_at)
+    assert (summary.is_from_copy, summary.copy.taken_at) == (True, ResultsVersion.objects.get().taken_at)
 
 
 def test_final_results_are_listed_as_soon_as_they_have_arrived(job):
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     assert summarize(job).files == ()
-    (archive := get_attempt_folder(job.row, 1) / RESULTS).parent.mkdir(parents=True)
-    with tarfile.open(archive, "w") as tar:
-        tar.add(job.out, "work/out")
-    record_results(job.row, AttemptResults(size=len(WEIGHTS), places=("/work/out",)))
+    store_results(job.row, "/work/out", "0/weights=final")
     summary = summarize(job)
     assert ([file.name for file in summary.files], summary.copy) == (["out/weights"], None)
 
@@ -441,10 +438,8 @@ def test_summary_says_why_there_is_no_copy_and_does_not_ask_an_offline_machine(j
 def test_newer_of_the_copy_and_the_results_of_an_ended_attempt_is_served(job, copied_attempt, expected):
     Allocation.objects.update(attempt=copied_attempt)
     run_round(job)
-    (archive := get_attempt_folder(job.row, 1) / RESULTS).parent.mkdir(parents=True)
-    (job.out / "weights").write_bytes(b"ended")
-    with tarfile.open(archive, "w") as tar:
-        tar.add(job.out, "work/out")
+    job.row.attempt = 1
+    store_results(job.row, "/work/out", "0/weights=ended")
     Allocation.objects.update(attempt=2)
     Part.objects.update(lost_at=timezone.now())
     facts, content = read_files(job, "read", "/work/out/weights", "0", "0")

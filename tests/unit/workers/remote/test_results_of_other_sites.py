@@ -5,9 +5,12 @@ from __future__ import annotations
 import base64
 import gc
 import io
+import os
+import shutil
 import tarfile
 from collections.abc import Callable
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,37 +21,33 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
-from deployments.models import Allocation, Deployment
-from deployments.rules import states
-from deployments.spec.formats.results import AttemptResults
-from deployments.storage.files.services import load_recorded_results, record_results
-from deployments.storage.files.views import build_results_response
+from deployments.models import Allocation
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.storage.results.versions import (
+    describe_awaited_results,
+    load_recorded_results,
+)
+from deployments.storage.results.views import build_results_response
 from node.actors.rules.envelope import Envelope
+from node.models import Peer
 from tests.support.archives import make_archive
 from tests.support.node.remote_logs import LogProvider, here, row, there
+from tests.support.results import build_version, pack_files, store_results
 from tests.support.rows import make_spec_document
 from workers.remote.logs import list_pending_remote_logs
 from workers.remote.results import fetch_if_due, list_pending_remote_results
-from workers.streams.log import retention, storage
-from workers.streams.log.storage import RESULTS, get_attempt_folder
+from workers.storage.results.store import ResultsStore
+from workers.streams.log.storage import get_attempt_folder
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
-def archive_with(content: bytes) -> bytes:
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as tar:
-        entry = tarfile.TarInfo("work/out")
-        entry.size = len(content)
-        tar.addfile(entry, io.BytesIO(content))
-    return made.getvalue()
-
-
 @pytest.fixture
-def ended(row: Allocation, there: LogProvider) -> Allocation:
+def ended(row: Allocation, there: LogProvider, tmp_path: Path) -> Allocation:
     """The second attempt of an allocation has ended on the other site, and has left the file `out`."""
-    offer(there, archive_with(b"learned"))
+    shutil.rmtree(ResultsStore.for_job(row).root, ignore_errors=True)
+    offer(there, tmp_path, make_archive("0=learned").read())
     row.spec, row.status, row.attempt, row.ended_at = (
         make_spec_document(results=["out"]),
         "failed",
@@ -59,13 +58,20 @@ def ended(row: Allocation, there: LogProvider) -> Allocation:
     return row
 
 
-def offer(there: LogProvider, archive: bytes) -> None:
+def offer(there: LogProvider, folder: Path, archive: bytes) -> list[int]:
+    """Let the other site have these results. Return the list that gets the size of each chunk that it sends."""
+    store, sent = ResultsStore(folder / "there"), []
+    digest, _ = build_version(store, ["out"], archive)
+
     def answer(envelope: Envelope) -> dict[str, Any]:
-        asked: Any = envelope.payload()
-        data = base64.b64encode(archive[asked["Offset"] :][: asked["Bytes"]]).decode()
-        return {"Version": "1", "Bytes": len(archive), "Data": data, "Places": ["/work/out"]}
+        if envelope.behavior.endswith("/version"):
+            return {"Bundle": digest, "Places": ["/work/out"]}
+        chunks = [store.read(name) for name in envelope.payload()["Parts"]]
+        sent.extend(map(len, chunks))
+        return {"Parts": [base64.b64encode(chunk).decode() for chunk in chunks]}
 
     there.answer = answer
+    return sent
 
 
 @async_to_sync
@@ -101,7 +107,7 @@ def test_reader_is_asked_to_wait_until_results_are_fully_copied(ended: Allocatio
     seen = set()
     with before_each_query(lambda: seen.add(read(ended))):
         fetch_if_due(ended.pk)
-    assert seen == {"results_awaited"}
+    assert seen == {"results_awaited", b"learned"}
     assert read(ended) == b"learned"
 
 
@@ -111,83 +117,77 @@ def test_results_that_arrive_during_a_request_are_found(ended: Allocation) -> No
 
 
 def test_results_of_an_earlier_attempt_are_not_served_for_a_later_one(ended: Allocation) -> None:
-    get_attempt_folder(ended, 1).mkdir(parents=True)
-    (get_attempt_folder(ended, 1) / RESULTS).write_bytes(archive_with(b"outdated"))
+    ended.attempt = 1
+    store_results(ended, "/work/out", "0=outdated")
+    ended.attempt = 2
     assert read(ended) == "results_awaited"
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
 
 
-def test_results_are_fetched_after_a_long_outage_but_not_after_their_retention(
-    ended: Allocation, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_results_are_fetched_after_a_long_outage(ended: Allocation) -> None:
     Allocation.objects.update(ended_at=timezone.now() - timedelta(days=3))
     assert list_pending_remote_results(timezone.now()) == [ended.pk]
     fetch_if_due(ended.pk)
-    assert read(ended) == b"learned"
-    Deployment.objects.update(status=states.COMPLETED)
-    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1)
-    monkeypatch.setattr(retention, "get_logs_root", storage.get_logs_root)
-    retention.enforce_log_retention(timezone.now())
-    assert read(ended) == "no_results" and list_pending_remote_results(timezone.now()) == []
+    assert read(ended) == b"learned" and list_pending_remote_results(timezone.now()) == []
 
 
-def test_results_and_log_are_not_fetched_again_after_later_attempts_replaced_them(ended: Allocation) -> None:
-    def list_pending() -> list[str]:
-        return list_pending_remote_results(timezone.now()) + list_pending_remote_logs(timezone.now())
-
+def test_log_is_not_fetched_again_after_later_attempts_replaced_it(ended: Allocation) -> None:
     # All instances of an allocation share one folder.
     for later in range(1, NUMBERS.log_attempts_kept + 1):
-        assert list_pending() == [ended.pk, ended.pk]
+        assert list_pending_remote_logs(timezone.now()) == [ended.pk]
         get_attempt_folder(ended, ended.attempt + later).mkdir(parents=True)
-    assert list_pending() == []
+    assert list_pending_remote_logs(timezone.now()) == []
+
+
+def test_chunks_that_the_site_has_do_not_travel(
+    ended: Allocation, there: LogProvider, tmp_path: Path
+) -> None:
+    weights = os.urandom(3 * BUNDLE_CHUNK_BYTES)
+    for attempt, note, large_chunks in ((2, b"first", 3), (3, b"second", 0)):
+        Allocation.objects.update(attempt=attempt)
+        sent = offer(there, tmp_path, pack_files(weights=weights, note=note))
+        fetch_if_due(ended.pk)
+        assert (sent.count(BUNDLE_CHUNK_BYTES), ended.results_versions.first().attempt) == (
+            large_chunks,
+            attempt,
+        )
+
+
+def test_results_wait_at_a_lender_of_0_6_until_it_upgrades(ended: Allocation, there: LogProvider) -> None:
+    def refuse(envelope):
+        raise Refusal("unknown_behavior", "no such behavior", status=404)
+
+    upgraded, there.answer = there.answer, refuse
+    Peer.objects.update(version="0.6.0")
+    for _ in range(2):
+        fetch_if_due(ended.pk)
+    assert (read(ended), ended.events.filter(code="results_await_upgrade").count()) == ("results_awaited", 1)
+    assert describe_awaited_results(ended).endswith("whole, until its site is upgraded")
+    there.answer = upgraded
+    fetch_if_due(ended.pk)
+    assert read(ended) == b"learned"
 
 
 def test_late_results_of_an_earlier_attempt_are_not_taken_for_the_newest(ended: Allocation) -> None:
     for attempt in (3, 2):
         ended.attempt = attempt
-        record_results(ended, AttemptResults(7, ("/work/out",)))
+        store_results(ended, "/work/out", "0=learned")
     assert find_saved_results(ended).attempt == 3
 
 
-def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: LogProvider) -> None:
-    offer(
-        there,
-        make_archive("work/out=learned", "../up", "/etc/passwd", "work/null:c", "way>/etc", "way/x").read(),
-    )
-    fetch_if_due(ended.pk)
-    with tarfile.open(get_attempt_folder(ended, 2) / RESULTS) as tar:
-        assert [(one.name, one.mode) for one in tar] == [("work/out", 0o755), ("way", 0o755)]
-
-
-def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allocation) -> None:
-    get_attempt_folder(ended, 2).mkdir(parents=True)
-    (get_attempt_folder(ended, 2) / RESULTS).write_bytes(
-        make_archive("../up", "null:c", "work/out=learned").read()
-    )
-    whole, rest = (body(build_results_response(ended, ended.owner, "", offset)) for offset in (0, 600))
-    with tarfile.open(fileobj=io.BytesIO(whole)) as tar:
-        assert tar.getnames() == ["work/out"]
-    assert rest == whole[600:]
-
-
 @pytest.mark.parametrize(
-    ("most", "cut", "why"), [(1 << 30, 700, "came damaged"), (1, None, "this site takes 1")]
+    ("most", "name", "why"), [(1 << 30, "1", "came damaged"), (1, "0", "larger than 1 B")]
 )
 def test_results_that_cannot_be_fetched_are_reported_as_missing(
-    ended: Allocation,
-    there: LogProvider,
-    monkeypatch: pytest.MonkeyPatch,
-    most: int,
-    cut: int | None,
-    why: str,
-) -> None:
+    ended, there, tmp_path, monkeypatch, most, name, why
+):
+    offer(there, tmp_path, make_archive(f"{name}=learned").read())
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", most)
-    offer(there, archive_with(bytes(600_000))[:cut])
     fetch_if_due(ended.pk)
     assert read(ended) == "no_results"
     left = load_recorded_results(ended)
-    assert why in left.left_out[0] and left.retained_paths == ([] if cut else ["/work/out"])
+    assert why in left.left_out[0] and left.retained_paths == (["/work/out"] if most == 1 else [])
 
 
 def test_one_user_cannot_take_all_download_slots(ended: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,9 +17,11 @@ from typing import Any
 import pytest
 
 from deployments.access.worker_interfaces import ExecCommand
+from deployments.models import ResultsVersion
 from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
+from deployments.spec.formats.archives import make_root_renamer, open_chunk_stream
+from deployments.storage.results.reader import ResultsReader
 from workers.storage.browse.local_process import (
-    RESULTS_PROGRAM,
     FileProcess,
     build_program_argument,
     build_program_source,
@@ -29,6 +31,10 @@ from workers.storage.browse.program import inspect_tree_path
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FileOperationError, Tree
 from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
+from workers.storage.results.archive_import import import_archive
+from workers.storage.results.browsing import open_results_terminal
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.store import ResultsStore
 
 pytestmark = pytest.mark.slow
 
@@ -244,15 +250,20 @@ def test_file_program_prints_a_json_header_and_then_the_content(folder: Path) ->
     assert (folder / "made/new").read_text() == "content"
 
 
-def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path) -> None:
-    _, chunks = pack_tree_path(tree(tmp_path), "/there", [].append)
-    (tmp_path / "results.tar").write_bytes(b"".join(chunks))
+def store_version(tmp_path: Path) -> ResultsReader:
+    """Return the results of a job that has written the folder /there."""
+    store, (_, chunks) = ResultsStore(tmp_path / "store"), pack_tree_path(tree(tmp_path), "/there", [].append)
+    with ResultsBuilder(store) as builder:
+        import_archive(builder, open_chunk_stream(chunks), make_root_renamer(b"0"))
+        digest = builder.finish(["/there"]).digest
+    return ResultsReader(store, ResultsVersion(digest=digest, paths=["/there"], places=["/there"]))
+
+
+def test_stored_results_are_read_like_files(folder: Path, tmp_path: Path) -> None:
+    reader = store_version(tmp_path)
 
     def kept(act: str, *words: str) -> tuple[dict[str, Any], bytes]:
-        command = ExecCommand(files=act, argv=words)
-        files = FileProcess(
-            build_program_argument(command, archive=str(tmp_path / "results.tar")), RESULTS_PROGRAM
-        )
+        files = open_results_terminal(reader, ExecCommand(files=act, argv=words))
         out = b"".join(chunk for _, chunk in iter(files.read, None))
         files.close()
         line, _, rest = out.partition(b"\n")
@@ -268,7 +279,6 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
     assert kept("read", "/there/deep", "0", "0")[0]["error"]["code"] == "not_a_file"
     assert kept("look", "/the", "0", "0")[0]["error"]["code"] == "not_found"
     assert kept("delete", "/there")[0]["error"]["code"] == "ended"
-    # Only the first name of a file has its content in the archive.
     unpacked(tree(tmp_path), "/alone", io.BytesIO(kept("pack", "/there/secret")[1]))
     assert (tmp_path / "alone").read_bytes() == (folder / "secret").read_bytes()
     for path, name in (("/there", "back"), ("/there/.", "again")):
@@ -279,12 +289,10 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
 
 
 def test_copy_of_incomplete_results_fails(folder: Path, tmp_path: Path) -> None:
-    (tmp_path / "results.tar").write_bytes(b"".join(pack_tree_path(tree(tmp_path), "/there", pytest.fail)[1]))
+    reader = store_version(tmp_path)
     for path, code in (("/there", 1), ("/there/run.sh", 0)):
-        command = ExecCommand(files="pack", argv=(path,))
-        files = FileProcess(
-            build_program_argument(command, archive=str(tmp_path / "results.tar"), missing=["1 is missing"]),
-            RESULTS_PROGRAM,
+        files = open_results_terminal(
+            reader, ExecCommand(files="pack", argv=(path,)), missing=["1 is missing"]
         )
         said = b"".join(chunk for name, chunk in iter(files.read, None) if name == "stderr")
         assert (files.wait(), said) == (code, b"1 is missing\n" * code)

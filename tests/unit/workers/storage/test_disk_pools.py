@@ -20,7 +20,6 @@ from tests.support.deployments import factories
 from tests.support.deployments.billing import PartnerSite
 from workers.executors.base import Cause
 from workers.runner import free_disk
-from workers.streams.log.storage import RESULTS, get_attempt_folder
 
 GIB = 1 << 30
 RESOURCES = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB", "limit": "free"}}
@@ -77,11 +76,11 @@ def is_ended(job: Allocation, used_gib: float) -> bool:
     return job in free_disk.enforce_free_disk(job.node, {job: int(used_gib * GIB)})
 
 
-def store_archive(job: Allocation, attempt: int, size_gib: int) -> None:
-    path = get_attempt_folder(job, attempt) / RESULTS
-    path.parent.mkdir(parents=True)
-    with path.open("wb") as archive:
-        archive.truncate(size_gib * GIB)
+def record_version(job: Allocation, attempt: int, size_gib: int) -> None:
+    job.results_versions.create(attempt=attempt, is_final=True, digest="a" * 64, size_bytes=size_gib * GIB)
+    Volume.objects.create(
+        node=job.node, owner=job.owner, folder="f", name=".files", settled_bytes=size_gib * GIB
+    )
 
 
 def list_notices(job: Allocation) -> list[str]:
@@ -92,14 +91,10 @@ def list_notices(job: Allocation) -> list[str]:
 
 def test_job_is_limited_by_the_offer_minus_volumes_and_stored_results(machine: Machine) -> None:
     job = submit_job()
-    Volume.objects.create(node=job.node, owner=job.owner, folder="f", name=".files", settled_bytes=6 * GIB)
-    store_archive(job, 1, 4)
+    Volume.objects.create(node=job.node, owner=job.owner, folder="f", name=".files", settled_bytes=10 * GIB)
     assert not is_ended(job, 40)
     assert is_ended(job, 41)
-    assert (
-        f"the 50 GiB that {job.node.name} offers (stored results take 4 GiB); it wrote 41 GiB"
-        in machine.detail
-    )
+    assert f"the 50 GiB that {job.node.name} offers; it wrote 41 GiB" in machine.detail
 
 
 def test_job_is_ended_above_its_disk_quota(machine: Machine) -> None:
@@ -171,7 +166,7 @@ def test_failed_measurement_of_the_results_does_not_end_the_job(machine: Machine
 
 def test_resumed_job_has_the_same_limit_as_its_first_attempt(machine: Machine) -> None:
     job, machine.results_gib = submit_job(), 10
-    store_archive(job, 1, 10)
+    record_version(job, 1, 10)
     assert (is_ended(job, 30), is_ended(job, 31)) == (False, True)
 
 

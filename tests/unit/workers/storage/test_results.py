@@ -16,15 +16,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation
+from deployments.models import ResultsVersion
 from deployments.spec.formats.archives import END, ArchiveFilter, open_chunk_stream
 from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
+from deployments.storage.results.reader import ResultsReader
+from tests.support.results import read_files
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
-from workers.remote import results as remote
-from workers.remote.results import ArchiveInfo
-from workers.storage.files.results import ResultsWriter, stream_result_path
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.saving import ResultsCollector
+from workers.storage.results.store import ResultsStore
 
 NAMES = st.text(st.characters(exclude_characters="/\0", exclude_categories=("Cs",)), min_size=1, max_size=60)
 PATHS = st.lists(NAMES.filter(lambda name: name not in (".", "..")), min_size=1, max_size=6).map("/".join)
@@ -87,10 +88,22 @@ class Played:
         return sandbox.open_sandbox_archive(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
+def collect(executor, folder, *paths):
+    store = ResultsStore(folder / "store")
+    with ResultsBuilder(store) as builder:
+        collector = ResultsCollector(builder, store, lambda text: None)
+        for path in paths:
+            collector.add(executor, "execution", path)
+        digest = builder.finish(paths).digest
+    return collector, ResultsReader(
+        store, ResultsVersion(digest=digest, paths=paths, places=collector.places)
+    )
+
+
 def test_results_over_the_size_limit_are_left_out_and_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.results.saving.PAUSE_S", 0.0)
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
     inside = tmp_path / "work"
@@ -99,39 +112,29 @@ def test_results_over_the_size_limit_are_left_out_and_reported(
     (inside / "out" / "small").write_bytes(b"small")
     (inside / "model").write_bytes(b"model")
     executor: Any = Played(tmp_path)
-    with ResultsWriter(tmp_path / "results.tar", lambda text: None) as archive:
-        for path in ("out", "none", "model"):
-            archive.add(executor, "execution", path)
+    archive, reader = collect(executor, tmp_path, "out", "none", "model")
     assert archive.places == ["/work/out", "", "/work/model"]
     assert archive.omissions == [
         Omission("1 file of /work/out is missing: results may have 9.76 KiB", OmissionKind.LOST, "/work/out"),
         Omission("there is no /work/none, or it is outside of /work", OmissionKind.ABSENT, "none"),
     ]
-    with tarfile.open(tmp_path / "results.tar") as tar:
-        assert tar.getnames() == ["work/out", "work/out/empty", "work/out/small", "work/model"]
-    part = b"".join(stream_result_path(tmp_path / "results.tar", "/work/out"))
-    with tarfile.open(fileobj=io.BytesIO(part)) as tar:
-        assert tar.getnames() == ["out", "out/empty", "out/small"]
-        assert tar.extractfile("out/small").read() == b"small"  # type: ignore[union-attr]
-    with pytest.raises(KeyError):
-        next(stream_result_path(tmp_path / "results.tar", "/work/ou"))
+    assert read_files(reader) == {"/work/out/small": b"small", "/work/model": b"model"}
+    assert reader.entries[b"work/out/empty"].type == "folder"
 
 
 @pytest.fixture
 def work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The working folder of a sandbox."""
-    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.results.saving.PAUSE_S", 0.0)
     (tmp_path / "work" / "run3").mkdir(parents=True)
     return tmp_path / "work"
 
 
 def stored(work: Path, *paths: str) -> tuple[list[str], list[str]]:
-    """Return the names in the archive of these results, and what is missing."""
-    with ResultsWriter(work.parent / "results.tar", lambda text: None) as archive:
-        for path in paths:
-            archive.add(cast(Any, Played(work.parent)), "execution", path)
-    with tarfile.open(work.parent / "results.tar") as tar:
-        return tar.getnames(), [omission.text for omission in archive.omissions]
+    """Return the names of these results, and what is missing."""
+    archive, reader = collect(Played(work.parent), work.parent, *paths)
+    names = [name.decode() for name, entry in reader.entries.items() if entry.mode]
+    return names, [omission.text for omission in archive.omissions]
 
 
 def test_symlinked_result_is_stored_as_its_target_content(work: Path) -> None:
@@ -178,36 +181,3 @@ def test_copy_of_results_reports_only_missing_files_below_its_folder() -> None:
     left = AttemptResults(1, ("/work/out", "/work/logs", ""), omissions)
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
     assert left.list_losses_below("/work/logs") == []
-
-
-class There:
-    """Another site, whose connection breaks after some bytes."""
-
-    def __init__(self, data: bytes) -> None:
-        self.data = data
-        self.asked: list[int] = []
-        self.noted: list[ArchiveInfo] = []
-
-    def fetch_info(self) -> ArchiveInfo:
-        return ArchiveInfo("17", len(self.data), ("/work/out",))
-
-    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
-        self.asked.append(offset)
-        yield self.data[offset : offset + 512]
-        if len(self.asked) < 3:
-            raise Refusal("unreachable", "the connection broke", status=503)
-
-    def record_on_timeline(self, info: ArchiveInfo) -> None:
-        self.noted.append(info)
-
-
-def test_interrupted_results_download_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "get_attempt_folder", lambda allocation, attempt: tmp_path)
-    there, row = There(tarfile.TarInfo("out").tobuf() + END), Allocation(attempt=1)
-    for _ in range(2):
-        with pytest.raises(Refusal, match="broke"):
-            remote._fetch(row, there)
-        assert not (tmp_path / "results.tar").exists()
-    remote._fetch(row, there)
-    assert there.noted == [there.fetch_info()]
-    assert there.asked == [0, 512, 1024] and (tmp_path / "results.tar").read_bytes() == there.data

@@ -20,7 +20,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.formats.results import AttemptResults
 from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
+from deployments.storage.results.versions import record_results
 from dmsweb.backup.rows import list_storage_omissions, mark_rows_without_files
 from dmsweb.client.files.scan import scan_into_bundle
 from dmsweb.home import Home
@@ -30,21 +32,23 @@ from node.storage.selectors import is_storage_in_use, list_stored_files, load_st
 from node.storage.services import configure_site_storage
 from node.wake import suppress_wakeups
 from node.workers.stopping import Interrupted
+from tests.support.archives import make_archive
 from tests.support.backups import S3_KEYS, serve_s3_bucket
+from tests.support.results import build_version, pack_files, read_files
 from tests.support.rows import create_deployment_row, create_instance_row
 from workers.remote.results import AllocationResults
 from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.results import find_results_archive
 from workers.storage.files.store import BundleStore, MissingChunkError
 from workers.storage.files.trees import ensure_bundle_tree
+from workers.storage.results.store import ResultsStore
 from workers.storage.site import objects
 from workers.storage.site.folder import FolderStorage
 from workers.storage.site.maintenance import maintain_site_storage
 from workers.storage.volume.folders import set_volume_folder_aside
 from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
 from workers.streams.log.source import AllocationLogs
-from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
-from workers.tasks.storage import fetch_results
+from workers.streams.log.storage import RESULTS_ARCHIVE, store_log_pieces
+from workers.tasks.storage import convert_results
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 OWNER = "did:key:owner"
@@ -121,8 +125,14 @@ def ended_task(results: bytes = b"results") -> Allocation:
     )
     row = create_instance_row(deployment, node, status=Allocation.Status.COMPLETED, attempt=1)
     store_log_pieces(row, 1, [[(time.time_ns(), 1, b"hello\n")]])
-    (get_attempt_folder(row, 1) / RESULTS).write_bytes(results)
+    digest, size = build_version(ResultsStore.for_job(row), ["/out"], pack_files(model=results))
+    record_results(row, AttemptResults(size, ("/out",), paths=("/out",)), digest)
     return row
+
+
+def read_results(row: Allocation) -> bytes | None:
+    reader = AllocationResults().open(row)
+    return read_files(reader)["/out/model"] if reader else None
 
 
 def log_of(row: Allocation) -> bytes:
@@ -148,14 +158,12 @@ def test_empty_home_can_read_everything_after_a_move_to_external_storage(home: P
     during = upload(uploads(), b"during")
     move(address)
     dataset = upload(DatasetStore.for_originals(OWNER))
-    written_ns = (get_attempt_folder(task, 1) / RESULTS).stat().st_mtime_ns
     assert objects.reconcile_stored_objects(SiteStorage.objects.get()) == 0
     empty(home)
     assert (mounted(before), mounted(during), log_of(task)) == (LARGE, b"during", b"hello\n")
     assert DatasetStore.for_originals(OWNER).has_bundle(dataset)
     assert (DatasetStore.for_originals(OWNER).ensure_tree(dataset) / "file").read_bytes() == LARGE
-    path = find_results_archive(task)
-    assert path and (path.read_bytes(), path.stat().st_mtime_ns) == (LARGE * 7, written_ns)
+    assert read_results(task) == LARGE * 7
     assert (fetch_template_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
 
 
@@ -171,7 +179,7 @@ def test_storage_can_be_moved_again_and_back_from_an_empty_home(home: Path, shar
     move("home")
     assert not is_storage_in_use() and not StoredFile.objects.exists()
     assert (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
-    assert (get_attempt_folder(task, 1) / RESULTS).read_bytes() == LARGE
+    assert read_results(task) == LARGE
     assert (home / "templates" / "own.yaml").read_text() == "mine"
 
 
@@ -266,18 +274,18 @@ def test_deleted_bundles_are_removed_from_the_storage(home: Path, share: Path) -
 
 
 @pytest.mark.parametrize("why", ["old", "deleted"])
-def test_deleted_logs_and_results_are_removed_from_the_storage(home: Path, share: Path, why: str) -> None:
+def test_deleted_logs_are_removed_from_the_storage(home: Path, share: Path, why: str) -> None:
     task = ended_task()
     move(share)
     empty(home)
     enforce_log_retention(timezone.now())
-    assert list_stored_files().count() == 2
+    assert next(share.rglob("log.tar.*"))
     if why == "old":
         enforce_log_retention(timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 60))
     else:
         remove_deployment_folder(task.deployment_id)
     maintain_site_storage()
-    assert objects_in(share) == [] and find_results_archive(task) is None
+    assert not list(share.rglob("log.tar.*")) and read_results(task) == b"results"
 
 
 def test_outdated_home_does_not_restore_removed_templates(home: Path, share: Path) -> None:
@@ -317,15 +325,20 @@ def test_image_can_be_shared_site_wide_from_an_empty_home(home: Path, share: Pat
     assert of_site.has_bundle(digest) and (ensure_bundle_tree(of_site, digest) / "file").read_bytes() == LARGE
 
 
-def test_large_results_are_awaited_while_a_worker_fetches_them(home: Path, share: Path, monkeypatch) -> None:
+def test_large_archive_in_the_storage_is_awaited_while_a_worker_converts_it(home, share, monkeypatch) -> None:
     task = ended_task()
+    task.results_versions.update(digest="")
     move(share)
+    name = f"{task}/attempt-1/{RESULTS_ARCHIVE}"
+    upload = objects.ObjectUpload(name, make_archive("out/model=of 0.6"), time.time_ns())
+    objects.upload_objects(f"deployments/{task.deployment_id}", [upload])
     empty(home)
     monkeypatch.setitem(NUMBERS.__dict__, "storage_inline_max_bytes", 1)
     assert AllocationResults().awaited(task)
-    fetch_results(task.pk)
+    convert_results(task.deployment_id)
+    empty(home)
     assert not AllocationResults().awaited(task)
-    assert (get_attempt_folder(task, 1) / RESULTS).read_bytes() == b"results"
+    assert read_results(task) == b"of 0.6"
 
 
 def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
@@ -360,10 +373,10 @@ def test_backup_and_restore_report_files_held_by_external_storage(home: Path, sh
     move(share)
     assert str(share) in list_storage_omissions()[0]["what"]
     empty(home)
-    next(share.rglob(f"{RESULTS}.*")).unlink()
+    next(share.rglob(f"bundles/{task.results_versions.get().digest}.*")).unlink()
     (lacking,) = mark_rows_without_files([home], logs=False)
     assert lacking["what"] == f"1 file that the storage {share} no longer has"
-    assert log_of(task) == b"hello\n" and find_results_archive(task) is None
+    assert log_of(task) == b"hello\n" and read_results(task) is None
 
 
 @pytest.mark.parametrize("text", ["", "share", "sftp://a@b/c", "s3:http://key:secret@b/c", "s3:b/c/../d"])

@@ -16,8 +16,9 @@ from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE
 from workers.storage.browse import scanner
 from workers.storage.browse.tree import FOLDER, Tree
-from workers.storage.files.snapshot_builder import Snapshot, SnapshotBuilder
-from workers.storage.files.store import BundleStore
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.snapshot_builder import Snapshot, SnapshotBuilder
+from workers.storage.results.store import ResultsStore
 
 WEIGHTS = os.urandom(2 * BUNDLE_CHUNK_BYTES + 7)
 
@@ -28,7 +29,7 @@ class Job:
     def __init__(self, root: Path) -> None:
         self.root, self.out = root, root / "work" / "out"
         self.out.mkdir(parents=True)
-        self.store = BundleStore(root / "store")
+        self.store = ResultsStore(root / "store")
         self.last = Snapshot()
         self.now = 0.0
         self.settle_s = 0.0
@@ -36,9 +37,10 @@ class Job:
 
     def take_snapshot(self, **meanwhile: Callable[[], object]) -> dict[str, bytes]:
         """Return the files of a new snapshot. Each action runs when the file of its name is about to be read."""
-        self.builder = SnapshotBuilder(self.store, self.last, self.now, lambda size: None)
-        self.builder.add_scan(open_chunk_stream(self._scan(meanwhile)))
-        self.last = self.builder.finish(["out"])
+        with ResultsBuilder(self.store) as bundle:
+            self.builder = SnapshotBuilder(self.store, bundle, self.last, self.now)
+            self.builder.add_scan(open_chunk_stream(self._scan(meanwhile)))
+            self.last = self.builder.finish(["out"])
         self.store.clean({self.last.digest}, older_s=-1)
         return {
             os.fsdecode(entry.path[2:]): b"".join(self.store.content(entry))

@@ -26,7 +26,7 @@ from deployments.remote.services.grants import grant_ensemble_access, revoke_ens
 from deployments.rules.progress import Progress, ProgressKind
 from deployments.storage.files import site_downloads
 from deployments.storage.files.services import get_upload_store
-from deployments.storage.files.views import build_results_response
+from deployments.storage.results.views import build_results_response
 from dmsweb.sockets import download
 from dmsweb.sockets.urls import peer_site_urlpatterns
 from node.actors.dispatch import get_behavior, run_and_audit_handler
@@ -39,14 +39,12 @@ from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from tests.support.storage.file_store import upload_folder
-from workers.remote.results import SiteResultsSource
 from workers.storage.files import fetcher
 from workers.storage.files.inputs import fetch_bundle_and_run
 from workers.storage.files.sources import OrchestratorSource
 from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 from workers.streams import site_download
-from workers.streams.log.storage import RESULTS, get_attempt_folder
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -196,22 +194,6 @@ def test_owner_storage_limit_applies_to_streamed_downloads(link, monkeypatch):
     assert link.target.size < len(CONTENT)
 
 
-def test_results_resume_at_an_offset_of_the_same_version(link, there, row):
-    Allocation.objects.update(status="completed", spec=make_spec_document(results=["out"]))
-    archive = get_attempt_folder(row, 1) / RESULTS
-    archive.parent.mkdir(parents=True)
-    archive.write_bytes(CONTENT)
-    source = SiteResultsSource(row, there.did)
-    info = source.fetch_info()
-    assert b"".join(source.read(info, 777)) == CONTENT[777:]
-    assert count_requests(there) == (1, 1)
-
-    content = source.read(info, 0)
-    os.utime(archive, (1, 1))
-    with pytest.raises(Refusal, match="changed on their way"):
-        next(content)
-
-
 @pytest.fixture
 def charged(monkeypatch):
     """The sizes that transfers have reserved of a machine's rate for guests. Each has to wait for two keepalives."""
@@ -221,13 +203,6 @@ def charged(monkeypatch):
     return sizes
 
 
-def test_uploads_and_results_of_guests_wait_for_the_rate_limit(link, there, row, charged):
+def test_uploads_of_guests_wait_for_the_rate_limit(link, charged):
     assert fetch_file(link) == CONTENT
     assert sum(charged) == pytest.approx(len(CONTENT), rel=0.01)
-
-    Allocation.objects.update(status="completed", spec=make_spec_document(results=["out"]))
-    (archive := get_attempt_folder(row, 1) / RESULTS).parent.mkdir(parents=True)
-    archive.write_bytes(CONTENT)
-    source = SiteResultsSource(row, there.did)
-    assert b"".join(source.read(source.fetch_info(), 0)) == CONTENT
-    assert sum(charged) == pytest.approx(2 * len(CONTENT), rel=0.01)

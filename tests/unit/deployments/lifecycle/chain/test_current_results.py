@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
 from django.utils import timezone
 
 from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.models import Allocation, Array, Deployment
+from deployments.models import Allocation, Array, Deployment, ResultsVersion
 from deployments.operations.array.feeder import advance_array
 from deployments.operations.chain_release import advance_waiting_work
 from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.rules.states import UNFINISHED
-from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.formats.results import AttemptResults
-from deployments.storage.files.services import record_results
+from deployments.storage.results.versions import record_results
 from tests.support.deployments.chains import (
     RESULTS,
     advance,
@@ -24,9 +21,8 @@ from tests.support.deployments.chains import (
     make_web_ensemble,
     submit_after,
 )
-from workers.executors.docker.rules.container import pack_inline_files
-from workers.storage.files.result_bundles import bundle_results
-from workers.streams.log import storage
+from tests.support.results import store_results
+from workers.storage.results.chained import bundle_results
 
 pytestmark = pytest.mark.slow
 
@@ -39,15 +35,7 @@ def read_owners_reason(work):
 def finish(scene, key, content, *left_out):
     """Let a job end, and store its results as its node would."""
     allocation = advance(scene, key).allocations.get()
-    folder = storage.get_attempt_folder(allocation, allocation.attempt)
-    folder.mkdir(parents=True)
-    (folder / storage.RESULTS).write_bytes(pack_inline_files([FileSpec(path="/out", content=content)]))
-    record_results(
-        allocation,
-        AttemptResults.parse(
-            {"size": len(content), "places": ["/out"], "left_out": left_out, "sifted": True}
-        ),
-    )
+    store_results(allocation, "/out", f"0={content}", left_out=left_out)
     return key
 
 
@@ -135,7 +123,7 @@ def test_job_keeps_its_results_if_the_predecessor_is_deleted(scene):
 
 def test_start_copies_results_again_that_the_site_has_dropped(scene):
     _, second = run_chain(scene)
-    shutil.rmtree(get_bundle_store(scene).root)
+    get_bundle_store(scene).clean(list(ResultsVersion.objects.values_list("digest", flat=True)), older_s=-1)
     scene.ask("start", ID=second)
     assert read_input(scene, second) == "old"
 
@@ -268,7 +256,7 @@ def test_truncated_results_fail_the_job(scene, image):
 
 def test_job_fails_if_its_predecessor_has_written_none_of_its_results(scene):
     allocation = advance(scene, submit_after(scene, "prepare", make_job())).allocations.get()
-    record_results(allocation, AttemptResults(0, ("",), sifted=True))
+    record_results(allocation, AttemptResults(0, ("",)), "")
     second = advance(scene, submit_after(scene, "train", make_job(), RESULTS))
     assert read_owners_reason(second) == "it cannot start: prepare has written none of its results: /out"
     assert not second.allocations.exists()

@@ -12,7 +12,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import advance_deployments, deployment_advance
 from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import Allocation, Array, ArrayTask, Deployment, ResultsCopy
+from deployments.models import Allocation, Array, ArrayTask, Deployment, ResultsVersion
 from deployments.operations.array import feeder
 from deployments.operations.array.services import prune_old_arrays
 from deployments.operations.cleanup.removal import prune_old_deployments
@@ -197,7 +197,9 @@ def test_next_try_gets_the_last_copy_of_the_results_only_after_a_lost_machine(si
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
     )
     array = batch(site, "0", Ensemble=factories.make_ensemble({"main": job}), Retries=1)
-    ResultsCopy.objects.create(allocation=Allocation.objects.get(), attempt=1, digest="c" * 64, size_bytes=1)
+    ResultsVersion.objects.create(
+        allocation=Allocation.objects.get(), attempt=1, digest="c" * 64, size_bytes=1
+    )
     if is_lost:
         Node.objects.update(lost_at=timezone.now() - timedelta(minutes=1))
         array.feed()

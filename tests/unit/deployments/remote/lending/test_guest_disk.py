@@ -52,10 +52,14 @@ def test_results_reduce_free_disk_for_all_but_their_own_job(node: Node) -> None:
     assert compute_free_gib(guest.pk, "another") == compute_free_gib(guest.pk + 1, "job") == 20
 
 
-def test_free_disk_pool_does_not_count_archives_twice(node: Node) -> None:
-    store_output(node, make_guest("lab"))
+def test_results_in_the_volume_of_uploads_count_once(node: Node) -> None:
+    store_output(node, guest := make_guest("lab"))
+    Volume.objects.create(
+        node=node, owner=guest, folder="f", name=".files", used_bytes=31 * GIB, settled_bytes=31 * GIB
+    )
     _, offer = measure_disk_pools(node, {}, RealDisk(500 * GIB, 0))
-    assert offer.left_bytes == 49 * GIB
+    assert offer.left_bytes == 18 * GIB
+    assert dict(list_site_disks()[0].list_parts()) == {"results": 29 * GIB, "logs": GIB, "uploads": 2 * GIB}
 
 
 def test_hidden_volumes_are_counted_under_their_content_type(node: Node) -> None:

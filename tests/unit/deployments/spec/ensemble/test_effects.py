@@ -69,7 +69,7 @@ ACTED_ON = {
     "allocations.*.restart": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.restart"),
     "allocations.*.retry": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.retry"),
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
-    "allocations.*.results": ("workers/storage/files/results.py", "parsed_spec.results"),
+    "allocations.*.results": ("workers/storage/results/saving.py", "parsed_spec.results"),
     "allocations.*.fresh_results": ("deployments/spec/ensemble/fields/allocations.py", "self.fresh_results"),
     "allocations.*.move_after": ("deployments/operations/move/offline_jobs.py", ".move_after_ns"),
     "sleep_after": ("deployments/operations/sleep/services.py", "load_sleep_timeout_s"),

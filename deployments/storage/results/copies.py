@@ -21,19 +21,25 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import WORKER_INTERFACES, OfflineResults
 from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_allocations
-from deployments.models import EXPECTED_TO_RUN, STOPPING, Allocation, Deployment, DeploymentEvent, ResultsCopy
+from deployments.models import (
+    EXPECTED_TO_RUN,
+    STOPPING,
+    Allocation,
+    Deployment,
+    DeploymentEvent,
+    ResultsVersion,
+)
 from deployments.remote.lending.pauses import list_pauses_for_owner
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
 from deployments.statements.results import ResultsCopyFailed
+from deployments.storage.results.versions import list_job_versions
 from deployments.storage.volume.disk_limits import DiskLimit
 from node.machine.rules.quantities import format_byte_size
 from node.selectors import local_node
 
 COPIES_KEPT: Final = 2
-NO_SPACE: Final = "no_space_for_copy"
-# The code of the timeline event about results that cannot be copied.
-
+NO_SPACE, TOO_LARGE = "no_space_for_copy", "results_too_large"
 RECHECK_S: Final = 1.0
 
 
@@ -88,7 +94,7 @@ def require_results_size(size_bytes: int) -> None:
     """Raise Refusal if results are larger than this site allows."""
     if size_bytes > NUMBERS.results_max_bytes:
         detail = f"they are larger than {format_byte_size(NUMBERS.results_max_bytes)} (DMS_RESULTS_MAX_BYTES)"
-        raise Refusal(NO_SPACE, detail, status=413)
+        raise Refusal(TOO_LARGE, detail, status=413)
 
 
 def require_copy_space(size_bytes: int, limits: Iterable[DiskLimit], *, written_bytes: int = 0) -> None:
@@ -101,13 +107,9 @@ def require_copy_space(size_bytes: int, limits: Iterable[DiskLimit], *, written_
         raise Refusal(NO_SPACE, f"the disk of {local_node().name} is too full", status=413)
 
 
-def list_job_copies(allocation: Allocation) -> QuerySet[ResultsCopy]:
+def list_job_copies(allocation: Allocation) -> QuerySet[ResultsVersion]:
     """Return the copies from all instances of an allocation, the newest first."""
-    return ResultsCopy.objects.filter(
-        allocation__deployment=allocation.deployment_id,
-        allocation__ensemble_node=allocation.ensemble_node,
-        allocation__name=allocation.name,
-    )
+    return list_job_versions(allocation).filter(is_final=False)
 
 
 def find_offline_results(allocation: Allocation, *, is_unreachable: bool = False) -> OfflineResults | None:
@@ -130,25 +132,27 @@ def record_results_copy(
     Deployment.objects.select_for_update(no_key=True).filter(pk=allocation.deployment_id).first()
     require_running_attempt(allocation.pk, allocation.attempt)
     # Unchanged results only renew their copy, so that the two copies differ.
-    ResultsCopy.objects.update_or_create(
+    ResultsVersion.objects.update_or_create(
         allocation=allocation,
         digest=digest,
+        is_final=False,
         defaults={
             "attempt": allocation.attempt,
             "size_bytes": size_bytes,
+            "paths": list(allocation.parsed_spec.results),
             "places": list(places),
             "taken_at": taken_at,
         },
     )
     outdated = dict(list_job_copies(allocation).values_list("pk", "digest")[COPIES_KEPT:])
-    ResultsCopy.objects.filter(pk__in=outdated).delete()
+    ResultsVersion.objects.filter(pk__in=outdated).delete()
     return list(outdated.values())
 
 
 def select_copy_failures(allocation: Allocation) -> QuerySet[DeploymentEvent]:
     """Return the events about copies that have failed since the last complete one."""
     reports = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsCopyFailed.code)
-    if newest := allocation.results_copies.first():
+    if newest := allocation.results_versions.filter(is_final=False).first():
         reports = reports.filter(at__gt=newest.taken_at)
     return reports
 
@@ -163,5 +167,7 @@ def report_copy_failure(allocation: Allocation, reason: str) -> None:
 def prune_results_copies(now: datetime) -> int:
     """Delete the copies of ended deployments when they are as old as stored results may become."""
     active = Deployment.objects.filter(EXPECTED_TO_RUN)
-    expired = ResultsCopy.objects.filter(taken_at__lt=now - timedelta(seconds=NUMBERS.log_kept_s))
+    expired = ResultsVersion.objects.filter(
+        is_final=False, taken_at__lt=now - timedelta(seconds=NUMBERS.log_kept_s)
+    )
     return expired.exclude(allocation__deployment__in=active).delete()[0]

@@ -15,7 +15,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.selectors import get_allocation_by_name
-from deployments.storage.files.views import (
+from deployments.storage.results.views import (
     RUNNING_RETRY_S,
     build_attempt_results_response,
     build_results_response,
@@ -45,7 +45,7 @@ class ResultsCopyFacts(TypedDict):
 def describe_results_copy(allocation: Allocation) -> ResultsCopyFacts:
     """Return the age of the results that the site serves while a machine is off. Raise Refusal if it serves none."""
     results = require_offline_results(allocation)
-    return {"taken_at": results.taken_at.isoformat(), "notice": results.describe()}
+    return {"taken_at": results.reader.version.taken_at.isoformat(), "notice": results.describe()}
 
 
 def send_results(request: Request, allocation: Allocation) -> HttpResponseBase:

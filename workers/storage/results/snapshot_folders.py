@@ -17,11 +17,11 @@ from django.db.models import QuerySet
 from deployments.models import Allocation
 from deployments.rules.free_disk import DiskUse, find_emptiest_pool
 from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.storage.results.versions import measure_newest_version
 from deployments.storage.volume.disk_limits import DiskLimit
 from node.models import Node, Volume
 from workers.storage.files.removal import remove_folder
 from workers.storage.files.store import BundleStore, list_store_folders
-from workers.storage.files.stored_results import measure_newest_archive
 from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
 from workers.storage.volume.services import VOLUME_METER
 
@@ -60,7 +60,7 @@ def _estimate_disk_use(allocation: Allocation) -> DiskUse:
         used_bytes,
         uses_free_disk,
         results_bytes,
-        measure_newest_archive(allocation),
+        measure_newest_version(allocation),
     )
 
 

@@ -32,11 +32,11 @@ from deployments.spec.formats.archives import (
     open_chunk_stream,
 )
 from deployments.spec.formats.results import Omission, OmissionKind
-from deployments.storage.files.services import load_recorded_results, record_results
+from deployments.storage.results.versions import record_results
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
-from workers.storage.browse.kept import build_tar_entry_facts
 from workers.storage.browse.output_terminal import OutputTerminal
+from workers.storage.browse.tree import FileFacts
 from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
 
 # Each execution counts as at least this large, which bounds their number.
@@ -77,12 +77,12 @@ def expire_held_executions(node: Node, now: datetime) -> None:
             list_result_holders().filter(node=node).exclude(pk__in=list_kept_containers().values("pk"))
         )
     for row in expired:
-        left = load_recorded_results(row)
-        omissions = [omission for omission in left.omissions if omission.kind is not OmissionKind.RETAINED]
-        record_results(
-            row,
-            replace(left, omissions=(*omissions, Omission("the machine no longer keeps what is missing"))),
-        )
+        if version := row.results_versions.filter(is_final=True).first():
+            left, gone = version.record, Omission("the machine no longer keeps what is missing")
+            omissions = [
+                omission for omission in left.omissions if omission.kind is not OmissionKind.RETAINED
+            ]
+            record_results(row, replace(left, omissions=(*omissions, gone)), version.digest)
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 
 
@@ -108,8 +108,13 @@ def _stream_packed_path(executor: Streams, execution_id: str, path: str, top: st
             return
         yield b""
         with tarfile.open(fileobj=io.BytesIO(first), mode="r:") as tar:
-            yield json.dumps(build_tar_entry_facts(next(iter(tar)), top)).encode() + b"\n"
+            yield json.dumps(_describe_tar_entry(next(iter(tar)), top)).encode() + b"\n"
         yield first
         yield from entries
         archive.read()  # the executor says at the end what it could not read
     yield END
+
+
+def _describe_tar_entry(info: tarfile.TarInfo, name: str) -> FileFacts:
+    kind = "folder" if info.isdir() else "file"
+    return {"name": name, "type": kind, "size": info.size, "mode": info.mode, "changed": int(info.mtime)}

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import json
 import os
-import posixpath
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import IO, Final
 
 from capabilities.config.numbers import NUMBERS
@@ -22,16 +22,16 @@ from deployments.spec.formats.entries import (
     FOLDER,
     LINK,
     MODE_MAX,
-    ROOT,
     BundleEntry,
+    InvalidBundleError,
     decode_file_name,
     format_mtime,
+    include_external_links,
 )
-from deployments.storage.files.results_copies import require_results_size
+from deployments.storage.results.copies import require_results_size
 from workers.storage.browse.scanner import CHANGED, STABLE, UNCHANGED, UNREADABLE, ScannedEntry
-from workers.storage.files.bundle_builder import BundleBuilder
-from workers.storage.files.checkpoints import add_checkpoint_paths
-from workers.storage.files.store import BundleStore
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.store import ResultsStore
 
 LINE_MAX_BYTES: Final = 1 << 22
 
@@ -60,15 +60,14 @@ class Snapshot:
 
 
 class SnapshotBuilder:
-    """Builds one snapshot. `on_chunk` is called with the size of each new chunk before it is stored, and may raise."""
+    """Builds one snapshot in `bundle`."""
 
-    def __init__(
-        self, store: BundleStore, previous: Snapshot, now: float, on_chunk: Callable[[int], None]
-    ) -> None:
-        self._store, self._previous, self._now, self._on_chunk = store, previous, now, on_chunk
-        earlier_entries = store.read_entries(previous.digest) if previous.digest else ()
-        self._earlier = {entry.path: entry for entry in earlier_entries}
-        self._bundle = BundleBuilder(store)
+    def __init__(self, store: ResultsStore, bundle: ResultsBuilder, previous: Snapshot, now: float) -> None:
+        self.bundle, self._previous, self._now = bundle, previous, now
+        earlier_entries = (
+            include_external_links(store.read_entries(previous.digest)) if previous.digest else ()
+        )
+        self._earlier = {entry.path: entry for entry in earlier_entries if entry.path[:1].isdigit()}
         self._signatures: list[str] = []
         self._changing: dict[str, FileSighting] = {}
         self._size = 0
@@ -78,51 +77,55 @@ class SnapshotBuilder:
         while line := output.readline(LINE_MAX_BYTES):
             scanned: ScannedEntry = json.loads(line)
             path, kind = os.fsencode(scanned["path"]), scanned["type"]
-            if kind == UNREADABLE:
+            if self.bundle.is_skipped(path):
+                self._skip_entry(scanned, output)
+            elif kind == UNREADABLE:
                 self._changing[scanned["path"]] = FileSighting(self._now)
             elif kind == UNCHANGED:
-                self._add_file(self._earlier[path], scanned["signature"])
+                self._signatures.append(scanned["signature"])
+                if path in self._earlier:  # otherwise it is no result
+                    self._add_entry(self._earlier[path])
             elif kind == LINK:
-                self._bundle.add_entry(BundleEntry(path, LINK, to=os.fsencode(scanned["to"])))
+                self._add_entry(BundleEntry(path, LINK, to=os.fsencode(scanned["to"])))
             elif kind == FOLDER:
                 # Its time would make a new snapshot of each temporary file.
-                self._bundle.add_entry(BundleEntry(path, FOLDER, scanned["mode"] & MODE_MAX | 0o500))
+                self._add_entry(BundleEntry(path, FOLDER, scanned["mode"] & MODE_MAX | 0o500))
             else:
                 self._receive_file(path, scanned, output)
 
+    def _skip_entry(self, scanned: ScannedEntry, output: IO[bytes]) -> None:
+        if scanned["type"] == FILE:
+            for _ in _read_content(output, scanned["size"]):
+                continue
+            output.readline(LINE_MAX_BYTES)
+        if "signature" in scanned:
+            self._signatures.append(scanned["signature"])
+
     def _receive_file(self, path: bytes, scanned: ScannedEntry, output: IO[bytes]) -> None:
         size = scanned["size"]
-        require_results_size(self._size + size)
-        chunks = tuple(
-            self._store_chunk(output, min(BUNDLE_CHUNK_BYTES, size - offset))
-            for offset in range(0, size, BUNDLE_CHUNK_BYTES)
-        )
+        if not self.bundle.may_be_unchanged(path, size):
+            require_results_size(self._size + size)
+        chunks = self.bundle.store_content(_read_content(output, size), size)
         mode, modified = scanned["mode"] & MODE_MAX | 0o400, format_mtime(scanned["modified_ns"])
         entry = BundleEntry(path, FILE, mode, size, chunks, modified=modified)
         verdict = output.readline(LINE_MAX_BYTES)
         if verdict == STABLE:
-            self._add_file(entry, scanned.get("signature", ""))
+            self._add_entry(entry)
+            if "signature" in scanned:
+                self._signatures.append(scanned["signature"])
         elif verdict != CHANGED:
             self._changing[scanned["path"]] = FileSighting(self._now)
         elif self._extends_earlier_version(entry) or self._has_grown_for_long(entry):
-            self._add_file(entry)
+            self._add_entry(entry)
         else:
             self._changing[scanned["path"]] = self._find_first_sighting(entry) or self._build_sighting(entry)
 
-    def _store_chunk(self, output: IO[bytes], size: int) -> str:
-        data = output.read(size)
-        if len(data) < size:
-            raise EOFError("the scan ends in the middle of a file")
-        digest = compute_chunk_digest(data)
-        is_new = bool(self._store.list_missing_chunks([digest]))
-        self._on_chunk(size if is_new else 0)
-        return self._store.add(data) if is_new else digest
-
-    def _add_file(self, entry: BundleEntry, signature: str = "") -> None:
-        self._size += entry.size
-        self._bundle.add_entry(entry)
-        if signature and self._bundle.find_entry(entry.path):
-            self._signatures.append(signature)
+    def _add_entry(self, entry: BundleEntry) -> None:
+        with suppress(InvalidBundleError):  # the end of the attempt reports a name that cannot be stored
+            if self.bundle.add_entry(entry):
+                self._size += entry.size
+        if len(self.bundle.entries) > NUMBERS.results_max_count:
+            raise InvalidBundleError(f"there are more than {NUMBERS.results_max_count:,} files and folders")
 
     def _extends_earlier_version(self, entry: BundleEntry) -> bool:
         """Return whether the earlier version is a prefix. Growth proves nothing: `torch.save` only appends, too."""
@@ -146,17 +149,18 @@ class SnapshotBuilder:
         return sighting
 
     def _build_sighting(self, entry: BundleEntry) -> FileSighting:
-        is_text = bool(entry.size) and b"\0" not in self._store.read(entry.chunks[0])
+        is_text = bool(entry.size) and b"\0" not in next(self.bundle.read_content(entry))
         return FileSighting(self._now, entry.size, self._hash_prefix(entry, entry.size) if is_text else "")
 
     def _hash_prefix(self, entry: BundleEntry, size: int) -> str:
         whole_chunks, rest = divmod(size, BUNDLE_CHUNK_BYTES)
-        tail = self._store.read(entry.chunks[whole_chunks])[:rest] if rest else b""
+        last = replace(entry, chunks=entry.chunks[whole_chunks:])
+        tail = next(self.bundle.read_content(last))[:rest] if rest else b""
         return compute_chunk_digest("".join(entry.chunks[:whole_chunks]).encode() + tail)
 
     def has_results(self, paths: Sequence[str]) -> bool:
         """Return whether anything was found at one of the paths, in this scan or an earlier one."""
-        return any(self._bundle.find_entry(top) or top in self._earlier for top in _list_top_names(paths))
+        return any(top in self.bundle.entries or top in self._earlier for top in _list_top_names(paths))
 
     def may_lack_saved_file(self) -> bool:
         """Return whether a file is missing that is probably just being saved."""
@@ -167,22 +171,24 @@ class SnapshotBuilder:
 
     def finish(self, paths: Sequence[str]) -> Snapshot:
         """Return the snapshot of the results that the ensemble lists as `paths`."""
-        add_checkpoint_paths(self._bundle, paths)
         # A job may replace its whole folder, which is then absent for a moment.
         lacks_path = any(
-            top in self._earlier and not self._bundle.find_entry(top) for top in _list_top_names(paths)
+            top in self._earlier and top not in self.bundle.entries for top in _list_top_names(paths)
         )
         if self._changing or lacks_path:
-            self._keep_earlier_entries()
-        bundle = self._bundle.finish()
-        require_results_size(bundle.size)
-        return Snapshot(bundle.digest, self._signatures, self._changing)
+            for entry in self._earlier.values():
+                self.bundle.add_entry(entry)
+        digest = self.bundle.finish(paths).digest
+        require_results_size(self.bundle.measure_files())
+        return Snapshot(digest, self._signatures, self._changing)
 
-    def _keep_earlier_entries(self) -> None:
-        for path, entry in self._earlier.items():
-            parent = self._bundle.find_entry(posixpath.dirname(path) or ROOT)
-            if parent is not None and parent.type == FOLDER:
-                self._bundle.add_entry(entry)
+
+def _read_content(output: IO[bytes], size: int) -> Iterator[bytes]:
+    for offset in range(0, size, BUNDLE_CHUNK_BYTES):
+        wanted = min(BUNDLE_CHUNK_BYTES, size - offset)
+        if len(data := output.read(wanted)) < wanted:
+            raise EOFError("the scan ends in the middle of a file")
+        yield data
 
 
 def _list_top_names(paths: Sequence[str]) -> list[bytes]:

@@ -29,24 +29,29 @@ from deployments.models import Allocation
 from deployments.rules.browsing import SCAN
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.storage.files.messages import SnapshotResponse
-from deployments.storage.files.results_copies import (
+from deployments.storage.files.site_downloads import read_bundle_chunks
+from deployments.storage.results.copies import (
     NO_SPACE,
+    TOO_LARGE,
     AttemptWatcher,
     require_copy_space,
     require_running_attempt,
 )
-from deployments.storage.files.site_downloads import read_bundle_chunks
+from deployments.storage.results.versions import list_job_versions
 from node.wake import enqueue_now, format_node_queue
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.storage.browse.scanner import ScanRequest
-from workers.storage.files.snapshot_builder import LINE_MAX_BYTES, Snapshot, SnapshotBuilder
-from workers.storage.files.snapshot_folders import (
+from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.snapshot_builder import LINE_MAX_BYTES, Snapshot, SnapshotBuilder
+from workers.storage.results.snapshot_folders import (
     get_snapshot_folder,
     measure_snapshot_space,
     schedule_volume_measurement,
 )
-from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
+from workers.storage.results.store import ResultsStore, is_version_here, open_version
 from workers.streams import stream_requests
 from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
 from workers.streams.terminals import require_local_execution
@@ -83,7 +88,11 @@ class SiteSnapshots:
         return SnapshotResponse(awaited=True)
 
     def read_chunks(self, allocation: Allocation, digest: str, chunks: Iterable[str]) -> Iterator[bytes]:
-        """Yield chunks of the newest snapshot. Raise Refusal if that has another digest."""
+        """Yield chunks of a stored version, or of the newest snapshot. Raise Refusal if none has this digest."""
+        if (version := list_job_versions(allocation).filter(digest=digest).first()) and is_version_here(
+            version
+        ):
+            return read_bundle_chunks(open_version(version).store, digest, chunks)
         if is_sibling_node(allocation.node):
             request = stream_requests.SnapshotChunks(allocation.pk, digest, tuple(chunks))
             return read_node_stream(allocation.node, request)
@@ -101,13 +110,18 @@ def take_requested_snapshot(allocation_id: str) -> None:
         return
     has_offered = last is not None and last.has_offered
     try:
-        response = _take_snapshot(allocation, BundleStore(folder), has_offered=has_offered)
+        response = _take_snapshot(allocation, ResultsStore(folder), has_offered=has_offered)
     except MissingChunkError:  # the last snapshot was damaged or deleted, so the next one reads everything
         (folder / SNAPSHOT).unlink(missing_ok=True)
         response = SnapshotResponse()
     except (Refusal, ExecutorError, OSError, EOFError, ValueError) as error:
         logger.info("no snapshot of the results of %s: %s", allocation.pk, error)
-        is_lasting = isinstance(error, Refusal) and error.code in (NO_SPACE, "unfit_files", "files_full")
+        is_lasting = isinstance(error, Refusal) and error.code in (
+            NO_SPACE,
+            TOO_LARGE,
+            "unfit_files",
+            "files_full",
+        )
         response = SnapshotResponse(problem=str(error) if is_lasting else "")
     newest = _read_state(folder / SNAPSHOT, Snapshot) or Snapshot()
     BundleStore(folder).clean({newest.digest}, older_s=0)
@@ -115,7 +129,7 @@ def take_requested_snapshot(allocation_id: str) -> None:
     _write_state(folder / OUTCOME, SnapshotOutcome(round_id, response, has_offered or bool(response.bundle)))
 
 
-def _take_snapshot(allocation: Allocation, store: BundleStore, *, has_offered: bool) -> SnapshotResponse:
+def _take_snapshot(allocation: Allocation, store: ResultsStore, *, has_offered: bool) -> SnapshotResponse:
     """Return the response with a new snapshot, or without one if the job has no results that are fit for a copy."""
     watcher = AttemptWatcher(allocation)
     limits, stored_bytes = [measure_snapshot_space(allocation)], 0
@@ -129,13 +143,14 @@ def _take_snapshot(allocation: Allocation, store: BundleStore, *, has_offered: b
             require_copy_space(stored_bytes, limits, written_bytes=stored_bytes - size)
 
     previous = _read_state(store.root / SNAPSHOT, Snapshot) or Snapshot()
-    builder = SnapshotBuilder(store, previous, time.time(), check_chunk)
-    places = _scan_execution(allocation, builder, previous.signatures)
-    require_running_attempt(allocation.pk, allocation.attempt)
-    paths = allocation.parsed_spec.results
-    if not builder.has_results(paths):
-        return SnapshotResponse()
-    snapshot = builder.finish(paths)
+    with ResultsBuilder(store, neighbor=ResultsStore.for_job(allocation), on_chunk=check_chunk) as bundle:
+        builder = SnapshotBuilder(store, bundle, previous, time.time())
+        places = _scan_execution(allocation, builder, previous.signatures)
+        require_running_attempt(allocation.pk, allocation.attempt)
+        paths = allocation.parsed_spec.results
+        if not builder.has_results(paths):
+            return SnapshotResponse()
+        snapshot = builder.finish(paths)
     # Without an earlier snapshot, nobody knows whether the file that is being saved had a version before. If it had,
     # a copy without it would lose all progress.
     may_have_progress = has_offered or allocation.attempt > 1 or bool(allocation.checkpoint)
@@ -151,13 +166,18 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
     end, the engine does not even stop the container.
     """
     executor, execution_id = require_local_execution(allocation)
-    request = ScanRequest(
-        paths=list(allocation.parsed_spec.results), signatures=signatures, settle_s=NUMBERS.results_settle_s
-    )
+    spec = allocation.parsed_spec
+    request = ScanRequest(paths=list(spec.results), signatures=signatures, settle_s=NUMBERS.results_settle_s)
+    if spec.keep_changes:
+        changes = ChangeFilter.for_job(allocation)
+        request["skipped"] = [f"{len(spec.named_results)}/{os.fsdecode(path)}" for path in changes.skipped]
     with closing(executor.open_terminal(execution_id, ExecCommand(files=SCAN))) as terminal:
         terminal.write(json.dumps(request).encode() + b"\n")
         with open_chunk_stream(_read_stdout(terminal)) as output:
             header = json.loads(output.readline(LINE_MAX_BYTES))
+            if spec.keep_changes:
+                named_places = header.get("places", ())[:-1]
+                builder.bundle.keep_only_changes(len(spec.named_results), changes.without(named_places))
             builder.add_scan(output)
         exit_code = terminal.wait()
     # A job that was killed meanwhile may have left half a file, which nobody changes any more.

@@ -1,0 +1,190 @@
+"""Builds the bundle of one version of results, whether its files come from a container, a scan or an archive."""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+import tempfile
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final, Self
+
+from deployments.spec.formats.bundle import Bundle, compute_chunk_digest, split_into_chunks
+from deployments.spec.formats.entries import (
+    FILE,
+    FOLDER,
+    LINK,
+    ROOT,
+    SMALL_BYTES,
+    BundleEntry,
+    decode_file_name,
+    describe_link_escape,
+)
+from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE
+from deployments.spec.formats.shared_chunks import EntryWithContent, pack_small_files
+from workers.storage.files.bundle_builder import store_folder_bundle
+from workers.storage.files.store import BundleStore
+from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.store import ResultsStore
+
+# Every virtual environment of Python has this file at its top.
+ENVIRONMENT_MARKER: Final = b"/pyvenv.cfg"
+
+
+class ResultsBuilder:
+    """Gathers entries whose paths begin with their position in `paths`. The last position may keep only `changes`.
+
+    Chunks that the `neighbor` has are linked instead of written. `on_chunk` hears how many bytes each chunk adds to
+    the disk before it is stored, and may raise.
+    """
+
+    def __init__(
+        self,
+        store: ResultsStore,
+        *,
+        neighbor: BundleStore | None = None,
+        on_chunk: Callable[[int], None] = lambda size: None,
+    ) -> None:
+        self._store, self._neighbor, self._on_chunk = store, neighbor, on_chunk
+        self.entries: dict[bytes, BundleEntry] = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
+        self._changes: dict[bytes, ChangeFilter] = {}
+        store.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # Small files wait here, because only `finish` knows which of them share a chunk.
+        self._spool = tempfile.TemporaryFile(dir=store.root)  # noqa: SIM115 - `__exit__` closes it
+        self._spool_offsets: dict[str, int] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._spool.raw.close()  # without a flush, which a full disk would fail
+
+    def keep_only_changes(self, position: int, changes: ChangeFilter) -> None:
+        """Let a position hold only what the job has created or changed."""
+        self._changes[b"%d" % position] = changes
+
+    def is_skipped(self, path: bytes) -> bool:
+        """Return whether nothing at this path is a result."""
+        position, _, below = path.partition(b"/")
+        return bool(below) and position in self._changes and self._changes[position].is_skipped(below)
+
+    def may_be_unchanged(self, path: bytes, size: int) -> bool:
+        """Return whether a file has to be read to see whether it is a result."""
+        position, _, below = path.partition(b"/")
+        return position in self._changes and self._changes[position].may_be_unchanged(below, size)
+
+    def store_content(self, blocks: Iterable[bytes], size: int) -> tuple[str, ...]:
+        """Store the content of a file, and return the `chunks` of its entry."""
+        if size > SMALL_BYTES:
+            return tuple(
+                self._store_chunk(compute_chunk_digest(data), data) for data in split_into_chunks(blocks)
+            )
+        if not (data := b"".join(blocks)):
+            return ()
+        if (digest := compute_chunk_digest(data)) not in self._spool_offsets:
+            self._spool_offsets[digest] = self._spool.tell()
+            self._spool.write(data)
+        return (digest,)
+
+    def _store_chunk(self, digest: str, data: bytes) -> str:
+        is_new = not (self._store.has_chunk(digest) or self._store.link_chunk(self._neighbor, digest))
+        self._on_chunk(len(data) if is_new else 0)
+        if is_new:
+            self._store.write_chunks({digest: data})
+        return digest
+
+    def read_content(self, entry: BundleEntry) -> Iterator[bytes]:
+        """Yield the content of a file that was stored here, or that an earlier bundle of the store has."""
+        if entry.chunks and entry.size <= SMALL_BYTES and entry.chunks[0] in self._spool_offsets:
+            self._spool.flush()
+            yield os.pread(self._spool.fileno(), entry.size, self._spool_offsets[entry.chunks[0]])
+        else:
+            yield from self._store.content(entry)
+
+    def add_entry(self, entry: BundleEntry) -> bool:
+        """Add an entry, and return whether it is a result. Raise InvalidBundleError if no bundle can hold it."""
+        # A link may lead anywhere: `finish` lists those apart that a bundle does not allow.
+        (replace(entry, type=FOLDER) if entry.type == LINK else entry).validate()
+        position, _, below = entry.path.partition(b"/")
+        if entry.path in self.entries or self.is_skipped(entry.path):
+            return False
+        if entry.type != FOLDER and position in self._changes:
+            if self._changes[position].is_unchanged(below or ROOT, entry):
+                return False
+        elif entry.type == LINK and not below:
+            return False
+        if not self._add_folders_above(entry.path):
+            return False
+        self.entries[entry.path] = entry
+        return True
+
+    def _add_folders_above(self, path: bytes) -> bool:
+        """Add those that are missing. Return False if the path lies behind a link or a file."""
+        missing = []
+        while (path := posixpath.dirname(path) or ROOT) not in self.entries:
+            missing.append(path)
+        if self.entries[path].type != FOLDER:
+            return False
+        self.entries.update((folder, BundleEntry(folder, FOLDER, 0o755)) for folder in missing)
+        return True
+
+    def remove_position(self, position: int) -> None:
+        """Forget the entries of a position."""
+        top = b"%d" % position
+        self.entries = {path: entry for path, entry in self.entries.items() if path.partition(b"/")[0] != top}
+
+    def finish(self, paths: Sequence[str]) -> Bundle:
+        """Store the version for these entries of `results`. Its size includes the files that describe it."""
+        for position, changes in self._changes.items():
+            self._finish_changes(position, changes)
+        self._add_document(PATHS_FILE, list(paths))
+        entries = list(pack_small_files(self._iter_in_order(), self._store_chunk))
+        digest = store_folder_bundle(self._store, entries).digest
+        # The site's storage may be away, and gets the version later.
+        return self._store.commit_bundle(digest, uploads=False)
+
+    def _finish_changes(self, position: bytes, changes: ChangeFilter) -> None:
+        """Drop environments and the uploaded folders without changes, and note which uploads the job has changed."""
+        prefix = position + b"/"
+        paths = sorted((path for path in self.entries if path.startswith(prefix)), reverse=True)
+        markers = (path for path in paths if path.endswith(ENVIRONMENT_MARKER) and path.count(b"/") > 1)
+        environments = tuple(path.removesuffix(ENVIRONMENT_MARKER) + b"/" for path in markers)
+        needed_folders: set[bytes] = set()
+        originals: dict[str, str] = {}
+        for path in paths:  # a folder comes after its content
+            entry, below = self.entries[path], path.removeprefix(prefix)
+            is_idle = (
+                entry.type == FOLDER and path not in needed_folders and changes.is_unchanged(below, entry)
+            )
+            if is_idle or (path + b"/").startswith(environments):
+                del self.entries[path]
+                continue
+            needed_folders.add(posixpath.dirname(path))
+            if entry.type != FOLDER and (fingerprint := changes.fingerprint_upload(below)):
+                originals[decode_file_name(below)] = fingerprint
+        if originals:
+            self._add_document(ORIGINALS_FILE, originals)
+
+    def _add_document(self, name: str, document: object) -> None:
+        data, path = json.dumps(document).encode(), name.encode()
+        self.entries[path] = BundleEntry(path, FILE, 0o644, len(data), self.store_content([data], len(data)))
+
+    def _iter_in_order(self) -> Iterator[EntryWithContent]:
+        inner, outward_links = [], defaultdict(list)
+        for entry in sorted(self.entries.values(), key=lambda entry: entry.path_segments):
+            if entry.type == LINK and describe_link_escape(entry.to, len(entry.path_segments) - 1):
+                folder, _, name = entry.path.rpartition(b"/")
+                outward_links[folder].append((name, entry.to))
+            else:
+                inner.append(entry)
+        for entry in inner:
+            if entry.path in outward_links:
+                yield replace(entry, links=tuple(outward_links[entry.path])), b""
+            else:
+                yield entry, b"".join(self.read_content(entry)) if 0 < entry.size <= SMALL_BYTES else b""
+
+    def measure_files(self) -> int:
+        """Return the size of the job's files."""
+        return sum(entry.size for path, entry in self.entries.items() if path[:1].isdigit())

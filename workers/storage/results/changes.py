@@ -1,0 +1,85 @@
+"""Decides which files in a job's folder are results, for the ensemble field `keep_changes`."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Self
+
+from django.conf import settings
+
+from deployments.models import Allocation
+from deployments.spec.formats.bundle import compute_chunk_digest
+from deployments.spec.formats.entries import ROOT, BundleEntry
+from deployments.spec.formats.results import GENERATED_FOLDERS
+from workers.storage.files.store import BundleStore
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeFilter:
+    """A job's folder, the files with which it begins, and the paths in it that are no changes, relative to it."""
+
+    folder: str
+    uploaded: Mapping[bytes, BundleEntry]
+    skipped: frozenset[bytes] = frozenset()
+
+    @classmethod
+    def for_job(cls, allocation: Allocation) -> Self:
+        """Return the filter of an allocation. Raise Refusal."""
+        folder = posixpath.normpath(allocation.parsed_spec.keep_changes)
+        uploaded: dict[bytes, BundleEntry] = {}
+        for file in allocation.workload.files:
+            if file.bundle and posixpath.normpath(file.path) == folder:
+                store = BundleStore.for_bundle(
+                    settings.DMS_HOME.root,
+                    allocation.storage_owner_key,
+                    file.bundle,
+                    allocation.node.identity.did,
+                )
+                uploaded = {entry.path: entry for entry in store.read_entries(file.bundle)}
+        return cls(folder, uploaded).without(list_foreign_places(allocation))
+
+    def without(self, places: Iterable[str]) -> Self:
+        """Return the filter that also skips these absolute paths."""
+        top = f"{self.folder}/"
+        below = (
+            place.removeprefix(top) for place in map(posixpath.normpath, places) if place.startswith(top)
+        )
+        return replace(self, skipped=self.skipped.union(map(os.fsencode, below)))
+
+    def is_skipped(self, path: bytes) -> bool:
+        """Return whether a path, or a folder above it, can hold no results."""
+        steps = path.split(b"/")
+        return any(os.fsdecode(step) in GENERATED_FOLDERS for step in steps) or any(
+            b"/".join(steps[: depth + 1]) in self.skipped for depth in range(len(steps))
+        )
+
+    def may_be_unchanged(self, path: bytes, size: int) -> bool:
+        """Return whether the upload has a file of this path and size."""
+        return path in self.uploaded and self.uploaded[path].size == size
+
+    def is_unchanged(self, path: bytes, entry: BundleEntry) -> bool:
+        """Return whether an entry is as it was uploaded. The folder itself always counts as a change."""
+        return path != ROOT and self.fingerprint_upload(path) == fingerprint_entry(entry)
+
+    def fingerprint_upload(self, path: bytes) -> str:
+        """Return the fingerprint of the uploaded entry at a path; empty if there is none."""
+        return fingerprint_entry(self.uploaded[path]) if path in self.uploaded else ""
+
+
+def fingerprint_entry(entry: BundleEntry) -> str:
+    """Return a short text that differs for entries of different type or content."""
+    return compute_chunk_digest(" ".join((entry.type, *entry.chunks)).encode() + entry.to)[:32]
+
+
+def list_foreign_places(allocation: Allocation) -> Sequence[str]:
+    """Return where a container has what the job has not written, or keeps elsewhere: volumes, datasets and secrets."""
+    spec = allocation.parsed_spec
+    return [
+        *(volume.mount_destination for volume in spec.volumes),
+        *spec.workload.unnamed_volumes,
+        *(file.path for file in spec.workload.files),
+        *(key.dest for key in spec.keys),
+    ]

@@ -1,0 +1,53 @@
+"""Chooses the version of a job's results with which its next attempt continues."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.utils import timezone
+
+from capabilities.rules.statements import Statement
+from deployments.lifecycle.allocation.services.checkpoints import (
+    build_incomplete_results_refusal,
+    find_saved_results,
+    list_continuable_versions,
+)
+from deployments.models import Allocation, ResultsVersion
+from deployments.rules.failures import Cause
+from deployments.statements.results import ContinuesWithAttempt, ContinuesWithCopy, ResultsLost
+from workers.storage.results.conversion import convert_archives
+from workers.storage.results.store import is_version_here
+
+# After these ends, a job's newest results may never come. It continues with the newest that this site has.
+RESULTS_LOST_CAUSES: Final = frozenset({Cause.ABANDONED, Cause.NODE_LOST, Cause.STOPPED_THERE})
+
+
+def choose_checkpoint(instance: Allocation) -> tuple[str | None, Statement | None]:
+    """Return the digest of an ended job's newest results, if it left any, and a note for its owner.
+
+    Raise Refusal unless this site has all of them.
+    """
+    if instance.reason in RESULTS_LOST_CAUSES:
+        return _choose_newest_whole_version(instance)
+    version = require_saved_version(instance)
+    return version.digest if version else None, None
+
+
+def require_saved_version(instance: Allocation) -> ResultsVersion | None:
+    """Return the newest results that a job has left on its machine. Raise Refusal unless this node has them all."""
+    convert_archives(instance)
+    version = find_saved_results(instance)
+    if version and ((losses := version.record.losses) or not is_version_here(version)):
+        raise build_incomplete_results_refusal(instance, "; ".join(losses) or "they are no longer kept")
+    return version
+
+
+def _choose_newest_whole_version(instance: Allocation) -> tuple[str | None, Statement | None]:
+    convert_archives(instance)
+    for version in list_continuable_versions(instance):
+        if version.record.losses or not is_version_here(version):
+            continue
+        if version.is_final:
+            return version.digest, ContinuesWithAttempt(version.attempt)
+        return version.digest, ContinuesWithCopy(version.taken_at, chosen_at=timezone.now())
+    return None, ResultsLost(instance.node.name) if instance.started_at else None

@@ -1,0 +1,214 @@
+"""Stores the results of an attempt when it ends, also after a failure."""
+
+from __future__ import annotations
+
+import logging
+import posixpath
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import measure_free_bytes
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
+from deployments.models import Allocation
+from deployments.spec.formats.archives import BUFFER_BYTES, InvalidArchiveError, open_chunk_stream
+from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
+from deployments.storage.results.versions import record_results
+from node.machine.rules.quantities import format_byte_size
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
+from workers.executors.base import AbsentPathError, Cause, ExecutionState, Executor, ExecutorError, Streams
+from workers.storage.results.archive_import import import_archive
+from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.held_executions import measure_held_execution
+from workers.storage.results.snapshot_folders import get_snapshot_folder
+from workers.storage.results.store import ResultsStore, delete_versions
+
+logger = logging.getLogger(__name__)
+# An engine that does not answer is asked so often.
+TRIES: Final = 3
+PAUSE_S: Final = 2.0
+CHECK_EVERY_S: Final = 1.0
+# The engine sends the holes of a file as zeros, which could take days to skip.
+SKIPPED_MAX_BYTES: Final = 128 << 30
+PROBLEMS_NAMED_MAX: Final = 10
+
+
+def store_attempt_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+    """Store the results of the current attempt, and mark its execution as held if some are missing.
+
+    Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
+    about once a second, with the progress.
+    """
+    if not allocation.parsed_spec.results:
+        return True
+    ran, started_at = allocation.status == Allocation.Status.RUNNING, time.time()
+    directory = allocation.workload.working_directory
+    paths = [posixpath.join(directory, path) for path in allocation.parsed_spec.results]
+    try:
+        execution = executor.inspect(allocation.execution_id)
+        if execution.state is ExecutionState.GONE:
+            return True
+        if allocation.resume and not ran and execution.started_at is None:
+            return True  # it has at most a part of what it was given, which must not count as newer
+        left, digest, lacking = _write_version(allocation, executor, paths, alive)
+        if lacking:
+            executor.inspect(allocation.execution_id)  # raises if the engine has gone away meanwhile
+    except (ExecutorError, OSError, Refusal) as error:
+        if ran and isinstance(error, ExecutorError) and error.transient:
+            return False
+        logger.warning("storing the results of %s: %s", allocation.pk, error)
+        left = AttemptResults(omissions=(Omission(f"they could not be stored: {error}"),))
+        digest, lacking = "", paths
+    lacking = lacking if ran else []
+    allocation.held_bytes = measure_held_execution(allocation, executor) if lacking else 0
+    Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
+    retained = map(Omission.for_retained_path, lacking)
+    record_results(allocation, replace(left, omissions=(*left.omissions, *retained)), digest)
+    drop_continued_results(allocation, started_at)
+    return True
+
+
+def _write_version(
+    allocation: Allocation, executor: Executor, paths: list[str], alive: Callable[[str], None]
+) -> tuple[AttemptResults, str, list[str]]:
+    """Store the bundle. Return what it has, its digest, and the paths that are not whole in it."""
+    spec, store, lacking = allocation.parsed_spec, ResultsStore.for_job(allocation), []
+    with ResultsBuilder(store, neighbor=ResultsStore(get_snapshot_folder(allocation))) as builder:
+        collector = ResultsCollector(builder, store, alive)
+        for position, path in enumerate(paths):
+            if position == len(spec.named_results):
+                builder.keep_only_changes(
+                    position, ChangeFilter.for_job(allocation).without(collector.places)
+                )
+            omissions_before = len(collector.omissions)
+            collector.add(executor, allocation.execution_id, path)
+            if any(omission.is_loss for omission in collector.omissions[omissions_before:]):
+                lacking.append(collector.places[-1] or path)
+        digest = builder.finish(spec.results).digest if any(collector.places) else ""
+    if digest:
+        store.make_durable(digest)  # the execution is removed next
+    left = AttemptResults(builder.measure_files(), tuple(collector.places), tuple(collector.omissions))
+    return left, digest, lacking
+
+
+class ResultsLimitError(Exception):
+    """The rest of a file or folder is not read."""
+
+
+class ResultsCollector:
+    """Reads the paths of an execution within the limits. `places` and `omissions` are those of `AttemptResults`."""
+
+    def __init__(self, builder: ResultsBuilder, store: ResultsStore, alive: Callable[[str], None]) -> None:
+        self.places: list[str] = []
+        self.omissions: list[Omission] = []
+        self._builder, self._store, self._alive = builder, store, alive
+        self._disk_checked_at = 0.0
+        self._limit_reason = ""
+        self._size = self._missing = self._skipped = 0
+
+    def add(self, executor: Streams, execution_id: str, path: str) -> None:
+        """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
+        position, size = len(self.places), self._size
+        for number in range(TRIES):
+            try:
+                place, chunks = executor.open_archive(execution_id, path)
+                with closing(chunks):
+                    self._add_archive(position, place, chunks)
+                self.places.append(place)
+                return
+            except ExecutorError as error:
+                self._builder.remove_position(position)
+                self._size = size
+                if not error.transient or number == TRIES - 1:
+                    self.places.append("")
+                    self._record_error(error, path)
+                    return
+            self._alive("waiting for the engine, to store its results")
+            sleep_unless_stopping(PAUSE_S)
+
+    def _stream_with_progress(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
+        reported_at, read_bytes = -CHECK_EVERY_S, 0
+        for chunk in chunks:
+            raise_if_stopping()
+            if (now := time.monotonic()) - reported_at > CHECK_EVERY_S:
+                reported_at = now
+                self._alive(f"storing its results: {format_byte_size(read_bytes)}")
+            read_bytes += len(chunk)
+            yield chunk
+
+    def _add_archive(self, position: int, place: str, chunks: Iterator[bytes]) -> None:
+        def locate(name: bytes) -> bytes:
+            return b"%d" % position + b"".join(name.partition(b"/")[1:])
+
+        self._missing, problems = 0, []
+        with open_chunk_stream(self._stream_with_progress(chunks)) as archive:
+            try:
+                problems = import_archive(self._builder, archive, locate, self._admit_entry)
+            except InvalidArchiveError as error:
+                raise ExecutorError(Cause.START_FAILED, f"{place}: {error}", transient=True) from None
+            except ResultsLimitError:
+                self.omissions.append(
+                    Omission(f"the rest of {place} is missing: {self._limit_reason}", path=place)
+                )
+                return
+            try:
+                archive.read()
+            except ExecutorError as error:  # the entries so far are whole
+                self._record_error(error, place)
+        self.omissions += (Omission(problem, path=place) for problem in problems[:PROBLEMS_NAMED_MAX])
+        if self._missing:
+            template = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
+            self.omissions.append(
+                Omission(f"{template.format(place)} missing: {self._limit_reason}", path=place)
+            )
+
+    def _record_error(self, error: ExecutorError, path: str) -> None:
+        kind = OmissionKind.ABSENT if isinstance(error, AbsentPathError) else OmissionKind.LOST
+        self.omissions.append(Omission(error.detail, kind, path))
+
+    def _admit_entry(self, path: bytes, size: int) -> bool:
+        """Say whether the next entry is read. Raise ResultsLimitError if it is no use to read on."""
+        if len(self._builder.entries) > NUMBERS.results_max_count:
+            self._limit_reason = f"results may have {NUMBERS.results_max_count:,} files and folders"
+            raise ResultsLimitError
+        if self._builder.may_be_unchanged(path, size):
+            return True  # a large upload must not use up the limit of the results
+        if self._has_space(size):
+            self._size += size
+            return True
+        self._missing += 1
+        self._skipped += size
+        if self._skipped > SKIPPED_MAX_BYTES:
+            raise ResultsLimitError
+        return False
+
+    def _has_space(self, size: int) -> bool:
+        max_bytes = NUMBERS.results_max_bytes
+        if self._size + size > max_bytes:
+            self._limit_reason = f"results may have {format_byte_size(max_bytes)}"
+            return False
+        now = time.monotonic()
+        if size > BUFFER_BYTES or now - self._disk_checked_at > CHECK_EVERY_S:
+            self._disk_checked_at = now
+            free = measure_free_bytes(self._store.root)
+            if free is not None and free - size < NUMBERS.home_min_free_bytes:
+                self._limit_reason = "the disk of the machine is full"
+                return False
+        return True
+
+
+def drop_continued_results(allocation: Allocation, before: float) -> None:
+    """Delete the versions that a job's newest one has continued. A training would else leave one every night.
+
+    Those of an earlier instance stay downloadable under its name. `before`: when the newest began to be stored.
+    """
+    saved = list(iter_saved_results(allocation)) if allocation.resume else []
+    if len(saved) > 1 and not saved[0].record.losses and all(saved[0].places):
+        continued = [version.pk for version in saved[1:] if version.attempt < allocation.attempt]
+        delete_versions(allocation, allocation.results_versions.filter(pk__in=continued), before)

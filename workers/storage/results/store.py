@@ -1,0 +1,92 @@
+"""The place of results in their owner's store of chunks, and the deletion of versions."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Final, Self
+
+from django.conf import settings
+from django.db.models import QuerySet
+
+from capabilities.config.numbers import NUMBERS
+from deployments.models import Allocation, ResultsVersion
+from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, SIZE_MAX, BundleEntry
+from deployments.spec.formats.results import PATHS_FILE
+from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
+from deployments.storage.results.reader import ResultsReader
+from node.models import Volume
+from node.selectors import local_node
+from workers.storage.browse.tree import sync_file_system
+from workers.storage.files.store import BundleStore
+
+# Twice the default of `results_max_count`. A lower limit must not make stored versions unreadable.
+READABLE_COUNT: Final = 2_000_000
+
+
+class ResultsStore(BundleStore):
+    """The store of an owner's uploads, without their limits: those must not cost the results of work that has run."""
+
+    enforces_limits = False
+
+    @classmethod
+    def for_job(cls, allocation: Allocation) -> Self:
+        """Return the store that has the results of an allocation on this node."""
+        return cls.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
+
+    def read_entries(self, digest: str) -> Iterator[BundleEntry]:
+        """Yield the entries of a version; raise MissingChunkError or InvalidBundleError."""
+        most = max(READABLE_COUNT, 2 * NUMBERS.results_max_count)
+        return self.read_bundle(digest).read_entries(self.read, most=most, most_bytes=SIZE_MAX)
+
+    def read_paths(self, digest: str) -> list[str] | None:
+        """Return the path of `results` for each position of a version; None if it does not say, as those of 0.5."""
+        with suppress(ValueError, RecursionError):  # another site may have written the file
+            paths = json.loads(self.file(digest, PATHS_FILE, BUNDLE_CHUNK_BYTES) or b"")
+            if isinstance(paths, list):
+                return list(map(str, paths))
+        return None
+
+    def make_durable(self, digest: str) -> None:
+        """Write a complete version to the disk. Otherwise a power cut could leave its row without its content."""
+        self.mark_transient(digest)
+        folder = os.open(self.root, os.O_RDONLY)
+        try:
+            sync_file_system(folder)
+        finally:
+            os.close(folder)
+        self._schedule_measurement()
+
+    def discard_unused(self, digests: Iterable[str], before: float) -> None:
+        """Delete those of the bundles that nothing needs, except for the chunks that were used since `before`."""
+        if candidates := set(digests) - {""}:
+            for digest in candidates - list_file_digests_in_use() - list_rollback_file_digests():
+                self.discard_bundle(digest, before)
+            self._schedule_measurement()
+
+    def _schedule_measurement(self) -> None:
+        volume = Volume.objects.filter(node=local_node(), folder=self.root.parent.name, name=FILES_VOLUME)
+        volume.update(measured_at=None)
+
+
+def is_version_here(version: ResultsVersion) -> bool:
+    """Return whether this node can read the files of a version."""
+    return bool(version.digest) and ResultsStore.for_job(version.allocation).is_complete(version.digest)
+
+
+def open_version(version: ResultsVersion) -> ResultsReader:
+    """Return the reader of a version that is here."""
+    store = ResultsStore.for_job(version.allocation)
+    store.has_bundle(version.digest)  # only the site's storage may have its index
+    return ResultsReader(store, version)
+
+
+def delete_versions(allocation: Allocation, versions: QuerySet[ResultsVersion], before: float = 0.0) -> None:
+    """Delete versions of a job, and free the chunks that only they have. Those used since `before` stay for now."""
+    digests = dict(versions.values_list("pk", "digest"))
+    ResultsVersion.objects.filter(pk__in=digests).delete()
+    ResultsStore.for_job(allocation).discard_unused(digests.values(), before or time.time())
