@@ -8,12 +8,13 @@ import uuid
 from dataclasses import replace
 
 import pytest
+from docker.errors import APIError
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
 from tests.support.nvidia import UUIDS, emulate_driver
-from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.launch import ContainerLaunch, LeftOverError
+from workers.executors.base import ExecutorError
+from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.docker.starting.resumptions import Resumptions
 from workers.executors.order import Mount
 from workers.storage.secret.keys import SSH, build_key_copies
@@ -177,7 +178,7 @@ def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, do
 
     def refuse_blocked(launch, container):
         if container == blocked["Id"]:
-            raise LeftOverError(Cause.START_FAILED, "task already exists")
+            raise APIError("id already in use")
         let_run(launch, container)
 
     monkeypatch.setattr(ContainerLaunch, "_start_behind_firewall", refuse_blocked)

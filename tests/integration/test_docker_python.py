@@ -16,7 +16,7 @@ import pytest
 from uv import find_uv_bin
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.start_faults import should_retry_start
+from deployments.lifecycle.allocation.rules.start_faults import StartFault, is_waited_out
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from tests.support.folders import write_files
@@ -490,7 +490,7 @@ def test_full_disk_is_a_passing_fault(machine: Machine) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "small", machine.cache], check=True)
     try:
         error = machine.fail({"requirements.txt": "large"})
-        assert should_retry_start(error.cause, is_flagged_transient=error.transient, has_run=False)
+        assert is_waited_out(StartFault(error.cause, error.transient), has_run=False)
         assert "no space left on device" in error.detail
 
         subprocess.run(["mount", "-o", "remount,size=64m", machine.cache], check=True)

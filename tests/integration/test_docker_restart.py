@@ -15,7 +15,6 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, run_own_engine
 from workers.executors.base import LABEL, Cause, ExecutionState
 from workers.executors.docker import causes
-from workers.executors.docker.launch import is_leftover_error
 
 pytestmark = pytest.mark.xdist_group("own-engine")
 
@@ -151,20 +150,6 @@ def test_runtime_leftovers_of_a_killed_start_do_not_block_the_next_start(
     assert rig.docker.inspect(execution).state is ExecutionState.RUNNING
     assert len(rig.docker._engine.client().containers(all=True)) == 1
     left[0].rmdir()
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("task 59a3: already exists", True),
-        ("failed to start shim: mkdir /run/moby/59a3: file exists: unknown", True),
-        ('container "59a3" already exists', True),
-        ("exec: mkdir /data: file exists", False),
-        ("failed to create shim task: no such file", False),
-    ],
-)
-def test_leftover_errors_are_recognized_by_their_message(text: str, expected: bool) -> None:
-    assert is_leftover_error(text) is expected
 
 
 def _exited(rig: Rig, execution_id: str) -> Cause | None:

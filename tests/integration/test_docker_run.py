@@ -10,12 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from docker import DockerClient
+from docker import APIClient, DockerClient
+from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import get_traits, skip_on_podman
-from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.base import Cause, EngineFaultError, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules.mounts import list_engine_volumes
 from workers.images.base import REFERENCE
@@ -37,6 +38,65 @@ def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
         assert words in found.detail
         assert found.started_at is not None and found.ended_at is not None
         assert found.started_at <= found.ended_at
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"cmd": ["nowhere"], "init": False},
+        {"cmd": ["/etc/passwd"], "init": False},
+        {"user": "nobody-knows-me"},
+        {"group_add": ["nobody-knows-us"]},
+        {"sysctls": {"net.ipv4.nothing": "1"}},
+        {"working_directory": "not/absolute"},
+    ],
+)
+@skip_on_podman("refuses some of these while it creates the container, with the status 500")
+def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: dict[str, object]) -> None:
+    with pytest.raises(ExecutorError) as refusal:
+        rig.start("true", params=changes)
+    assert not isinstance(refusal.value, EngineFaultError)
+    assert not refusal.value.transient
+
+
+@pytest.mark.parametrize("message", ["id already in use", "an error that no engine has had yet"])
+def test_start_gets_a_new_container_after_any_fault_of_the_engine(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, message: str
+) -> None:
+    start, refused = APIClient.start, list[str]()
+
+    def refuse_three(client: APIClient, container: str) -> None:
+        if len(refused) < 3 and client.inspect_container(container)["Config"]["Cmd"] == ["echo", "once"]:
+            refused.append(container)
+            raise APIError(message)
+        start(client, container)
+
+    monkeypatch.setattr(APIClient, "start", refuse_three)
+    request = rig.request("echo", "once")
+    with pytest.raises(EngineFaultError, match=message):
+        rig.docker.start(request)
+    assert rig.docker.list_executions(rig.node) == []
+    rig.docker.start(request)
+    assert (rig.ended(request.execution_id).exit_code, rig.text(request.execution_id)) == (0, "once\n")
+    assert len(set(refused)) == 3
+
+
+@pytest.mark.parametrize("attempts", [1, 2], ids=["new container", "kept container"])
+def test_command_that_started_despite_an_error_does_not_run_again(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, attempts: int
+) -> None:
+    start, started = APIClient.start, list[str]()
+
+    def start_and_fail(client: APIClient, container: str) -> None:
+        start(client, container)
+        if client.inspect_container(container)["Config"]["Cmd"] == ["echo", "once"]:
+            started.append(container)
+            raise APIError("the state of the container could not be saved")
+
+    monkeypatch.setattr(APIClient, "start", start_and_fail)
+    for attempt in range(1, attempts + 1):
+        ended, log = rig.run("echo", "once", attempt=attempt, params={"keep_container": attempts > 1})
+        assert (ended.cause, log, len(started)) == (Cause.COMPLETED, "once\n", attempt)
 
 
 def test_start_refused_by_the_engine_reports_the_reason_and_leaves_nothing(

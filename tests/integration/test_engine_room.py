@@ -16,6 +16,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.lifecycle.allocation.rules.start_faults import FIRST_START_TRIES
 from deployments.lifecycle.allocation.services import wakeups
 from deployments.lifecycle.allocation.services.recovery import request_attempt_restart
 from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
@@ -28,7 +29,7 @@ from tests.support.deployments import factories
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors import registry
-from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.base import Cause, EngineFaultError, ExecutionState, ExecutorError
 from workers.runner import advancing, reconciliation
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.request import get_attempt_work_dir
@@ -190,6 +191,27 @@ def test_restart_waits_for_a_port_that_is_in_use(node: Node, monkeypatch: pytest
     run.resume_work(node)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 2)
+
+
+@pytest.mark.parametrize(
+    ("faults", "status"), [(FIRST_START_TRIES - 1, "running"), (FIRST_START_TRIES, "failed")]
+)
+def test_first_start_is_repeated_a_few_times_after_a_fault_of_the_engine(
+    node: Node, monkeypatch: pytest.MonkeyPatch, faults: int, status: str
+) -> None:
+    row = submit(node, "task", "sleep", "600").allocations.get()
+    executor = registry.get_executors(node.identity.did)["process"]
+
+    def fail(*_: object) -> None:
+        raise EngineFaultError(Cause.START_FAILED, "id already in use", transient=True)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(executor, "start", fail)
+        for _ in range(faults):
+            run.start_allocation(row.pk)
+    run.resume_work(node)
+    row.refresh_from_db()
+    assert (row.status, row.attempt) == (status, 1)
 
 
 def test_stop_that_waits_for_the_engine_shows_that_as_progress(

@@ -58,6 +58,18 @@ class ExecutorError(Exception):
         self.detail = detail
         self.transient = transient
 
+    def with_detail(self, detail: str) -> ExecutorError:
+        """Return the same fault in other words."""
+        return ExecutorError(self.cause, detail, transient=self.transient)
+
+
+class EngineFaultError(ExecutorError):
+    """The container engine has answered with an error, and nothing shows that the workload is at fault."""
+
+    def with_detail(self, detail: str) -> EngineFaultError:
+        """Return the same fault in other words."""
+        return EngineFaultError(self.cause, detail, transient=self.transient)
+
 
 class AbsentPathError(ExecutorError):
     """An execution has nothing at a path."""

@@ -131,7 +131,7 @@ def _authorize_by_pull(
     except ExecutorError as error:
         if error.cause is Cause.STOPPED:
             raise
-        raise ExecutorError(error.cause, f"{here}; {error.detail}", transient=error.transient) from error
+        raise error.with_detail(f"{here}; {error.detail}") from error
 
 
 def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:

@@ -303,7 +303,7 @@ def _retry_on_full_disk(node: Node, work: Callable[[], Result]) -> Result:
                 raise
             if not (steps and (maintain_caches(node, steps[0]) or maintain_images(node, steps.pop(0)))):
                 detail = f"{error.detail}; {describe_disk_usage(node)}"
-                raise ExecutorError(error.cause, detail, transient=error.transient) from error
+                raise error.with_detail(detail) from error
     return work()
 
 

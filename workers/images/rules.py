@@ -9,7 +9,7 @@ from docker.utils import parse_repository_tag
 
 from capabilities.rules.product import DMS
 from node.machine.rules.quantities import format_mebibytes
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import Cause, EngineFaultError, ExecutorError
 from workers.executors.docker.engine import FULL_HINT
 from workers.executors.docker.rules.documents import EngineEvent
 
@@ -159,7 +159,7 @@ def build_pull_error(image: str, text: str, login_problem: str = "", status: int
         return ExecutorError(kind, f"the registry refuses image {image}: {text}; {hint}")
     if kind is Cause.REGISTRY_UNREACHABLE:
         return ExecutorError(kind, f"the registry of {image} cannot be reached: {text}", transient=True)
-    return ExecutorError(Cause.START_FAILED, f"image {image} could not be pulled: {text}")
+    return EngineFaultError(Cause.START_FAILED, f"image {image} could not be pulled: {text}")
 
 
 def _classify_error(parts: Sequence[str]) -> Cause | None:

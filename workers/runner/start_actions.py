@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
@@ -20,7 +21,11 @@ from deployments.lifecycle.allocation.rules.assignments import (
     ReportReceipt,
     StartedReport,
 )
-from deployments.lifecycle.allocation.rules.start_faults import should_retry_start
+from deployments.lifecycle.allocation.rules.start_faults import (
+    StartFault,
+    choose_retry_pause_s,
+    is_waited_out,
+)
 from deployments.lifecycle.allocation.services.recovery import (
     list_lower_level_executions,
     preview_next_attempt,
@@ -33,7 +38,7 @@ from deployments.statements.volumes import WaitsForVolumeFiles, describe_missing
 from deployments.storage.secret.services import load_secret_masks
 from deployments.storage.volume.services import describe_stopping_writer
 from deployments.storage.volume.unnamed import VolumeBusyError, record_unused_volumes
-from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.executors.base import Cause, EngineFaultError, Execution, ExecutionState, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.images.maintenance import run_reclaiming_disk
@@ -59,6 +64,8 @@ from workers.storage.volume.unnamed import UnnamedVolumes
 
 logger = logging.getLogger(__name__)
 Result = TypeVar("Result")
+# By execution id, the monotonic times of the failed tries that count towards a limit.
+_failed_tries: dict[str, list[float]] = {}
 
 
 def prepare_instance(job: InstanceWork) -> ActionSteps:
@@ -193,7 +200,7 @@ def _run_handling_errors(
 ) -> Generator[InstanceReport, ReportReceipt, Result | None]:
     """Return `work(job)`. After an error, postpone or end the attempt and return None."""
     try:
-        return work(job)
+        result = work(job)
     except VolumeBusyError as caught:
         job.retry_later(f"waits until {caught}")
         return None
@@ -216,12 +223,32 @@ def _run_handling_errors(
         error = ExecutorError(
             Cause.START_FAILED, disk_full.detail if disk_full else fallback, transient=bool(disk_full)
         )
+    else:
+        _failed_tries.pop(job.allocation.execution_id, None)
+        return result
+    yield from _retry_or_end_attempt(job, error)
+    return None
+
+
+def _retry_or_end_attempt(job: InstanceWork, error: ExecutorError) -> ActionSteps:
+    execution_id = job.allocation.execution_id
     detail = load_secret_masks(job.allocation).mask_text(error.detail)
     logger.info("allocation %s did not start: %s: %s", job.allocation.pk, error.cause, detail)
     has_run = job.allocation.started_at is not None or bool(job.allocation.checkpoint or job.allocation.pins)
-    should_retry = should_retry_start(error.cause, is_flagged_transient=error.transient, has_run=has_run)
-    if should_retry and not job.cancel_requested:
+    fault = StartFault(
+        error.cause, is_flagged_transient=error.transient, is_engine_fault=isinstance(error, EngineFaultError)
+    )
+    if is_waited_out(fault, has_run=has_run) and not job.cancel_requested:
         job.retry_later(f"waiting: {detail}")
-    else:
-        yield from finish_attempt(job, ExecutionEnd(error.cause, detail))
-    return None
+        return
+    times = _failed_tries.setdefault(execution_id, [])
+    times.append(time.monotonic())
+    pause_s = choose_retry_pause_s(
+        fault, has_run=has_run, failed_tries=len(times), failing_s=times[-1] - times[0]
+    )
+    if pause_s is not None and not job.cancel_requested:
+        job.retry_later(f"waiting: {detail}")
+        job.pause_s = pause_s
+        return
+    _failed_tries.pop(execution_id, None)
+    yield from finish_attempt(job, ExecutionEnd(error.cause, detail))

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +25,14 @@ from docker.utils.config import find_config_file
 
 from capabilities.config.numbers import NUMBERS
 from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
-from workers.executors.base import Availability, Cause, ExecutorError
+from workers.executors.base import Availability, Cause, EngineFaultError, ExecutorError
 from workers.executors.docker.dialects.podman import PodmanClient
 from workers.executors.docker.rules.limits import list_unsupported_limits
 
 # The newest version of the Engine API that the tests speak. A later one may leave out members that the site reads.
 API_TESTED = "1.50"
+# With these, the engine refuses what it was asked for. Any other status may be its own fault.
+REFUSAL_STATUSES = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 FULL_HINT = "the disk of the container engine is full: `docker system df` shows what uses it"
 INSTALL_HINT = "Install Docker Engine (Debian: apt install docker.io) or Podman, or set DOCKER_HOST."
 
@@ -181,11 +184,14 @@ class Engine:
         except passthrough:
             raise
         except APIError as error:
-            raise ExecutorError(
-                cause,
-                f"{action}: {describe_api_error(error)}{_format_disk_full_hint(error)}",
-                transient=error.is_server_error(),
-            ) from error
+            detail = f"{action}: {describe_api_error(error)}"
+            if is_disk_full_error(error):  # the engine's disk need not be that of the site
+                raise ExecutorError(
+                    cause, f"{detail}; {FULL_HINT}", transient=error.is_server_error()
+                ) from error
+            if error.status_code in REFUSAL_STATUSES:
+                raise ExecutorError(cause, detail) from error
+            raise EngineFaultError(cause, detail, transient=error.is_server_error()) from error
         except (requests.RequestException, urllib3.exceptions.HTTPError) as error:
             if isinstance(error, requests.ConnectionError | requests.Timeout):
                 self.reset()
@@ -334,11 +340,9 @@ def describe_api_error(error: APIError) -> str:
     return str(error.explanation or error)
 
 
-def _format_disk_full_hint(error: APIError) -> str:
-    """Return a hint when the engine's disk is full, which need not be the disk of the site; else an empty text."""
-    if "no space left on device" not in describe_api_error(error).lower():
-        return ""
-    return f"; {FULL_HINT}"
+def is_disk_full_error(error: APIError) -> bool:
+    """Say whether the engine's disk is full."""
+    return "no space left on device" in describe_api_error(error).lower()
 
 
 def _describe_connection_error(error: BaseException) -> str:

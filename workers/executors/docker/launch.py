@@ -20,9 +20,9 @@ from deployments.storage.image.rules import FETCH
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import normalize_gpu_vendor
 from node.machine.rules.instances import to_public_allocation_id
-from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
+from workers.executors.base import LABEL, NOTES, Cause, EngineFaultError, ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.engine import Engine, describe_api_error
+from workers.executors.docker.engine import Engine, describe_api_error, is_disk_full_error
 from workers.executors.docker.gpu import can_engine_provide_driver, choose_gpu_options, must_avoid_toolkit
 from workers.executors.docker.job_init import rules as job_init
 from workers.executors.docker.job_init.files import JobInitFiles
@@ -37,7 +37,7 @@ from workers.executors.docker.rules.limits import (
     parse_refused_limits,
 )
 from workers.executors.docker.rules.selinux import relabel_binds
-from workers.executors.docker.rules.state import strip_runtime_prefixes
+from workers.executors.docker.rules.state import is_workload_fault, parse_engine_time, strip_runtime_prefixes
 from workers.executors.docker.starting import (
     accounts,
     initial_files,
@@ -67,13 +67,6 @@ logger = logging.getLogger(__name__)
 APPEAR_TRIES = 100
 APPEAR_PAUSE_S = 0.05
 PORT_TAKEN = ("port is already allocated", "address already in use", "ports are not available")
-# Marks of an engine that was killed while it started this container: its runtime still knows the container's id.
-LEFT_OVER = ("task ", "container ", "failed to start shim")
-EXISTS = ("already exists", "file exists")
-
-
-class LeftOverError(ExecutorError):
-    """The engine's runtime still has an entry with the container's id, so starting this container always fails."""
 
 
 class ContainerLaunch:
@@ -87,8 +80,9 @@ class ContainerLaunch:
     3. Connect it to its other networks, and start it. If a network has vanished meanwhile, create that again, once.
     4. Limit its processor time, if it has started with more.
 
-    A new container that cannot be started is removed, so that its name is free for the next try. If the engine was
-    killed during an earlier start, the next try follows at once, with a new container and therefore a new id.
+    A new container that cannot be started is removed, so that its name is free for the next try. After a fault of the
+    engine, one more try follows at once with a new container, because the runtime may have a stale entry for the old
+    id. A container that may have started is never replaced: the next try adopts it, so its command runs only once.
     """
 
     def __init__(
@@ -131,7 +125,8 @@ class ContainerLaunch:
         self._name = provision.format_container_name(request.node_did, request.execution_id)
         self._create_document: NewContainer = {}  # the document with which the container is created
         self._files_lost = False  # whether the engine has lost the container of the attempt before
-        self._unstartable = False  # whether that container cannot start again
+        self._has_retried = False  # whether a fault of the engine has led to a second try
+        self._unstartable = False  # whether the container of the attempt before cannot start again
         self.carried = False  # whether the container has the image and the files of that one
         self._nano_cpus = 0  # the limit that the container gets after its start
         self._refused: frozenset[str] = frozenset()  # the limits that the engine refused to this container
@@ -142,8 +137,6 @@ class ContainerLaunch:
         if self._request.workload.image == FETCH:
             self._obtain_image()  # the engine's copy may have the program of an earlier release
         try:
-            self._run()
-        except LeftOverError:
             self._run()
         except ExecutorError as error:
             # Not every engine says beforehand which limits it cannot apply, or that it does not see the home.
@@ -157,6 +150,9 @@ class ContainerLaunch:
             elif self._cache and any(str(path) in error.detail for path in (self._cache.parent, CACHE_PATH)):
                 logger.warning("%s runs without a cache: %s", self._name, error.detail)
                 self._cache = None
+            elif isinstance(error, EngineFaultError) and not self._has_retried:
+                logger.warning("%s is tried again: %s", self._name, error.detail)
+                self._has_retried = True
             else:
                 raise
             self.run()
@@ -188,19 +184,31 @@ class ContainerLaunch:
                     raise ExecutorError(Cause.STOPPED, "cancelled before the start")
                 self._record(container)
                 self._start(container, resumed=resumed)
-            self._apply_cpu_limit(container)
         except ExecutorError as error:
-            # An engine that has not answered may have started it. The next try adopts it, so it runs only once.
-            answered = error.cause is not Cause.ENGINE_UNREACHABLE
-            if answered and not resumed:
+            if error.cause is Cause.ENGINE_UNREACHABLE or self._may_have_started(container):
+                raise
+            if not resumed:
                 self._discard(container)
-            elif isinstance(error, LeftOverError):
+            elif isinstance(error, EngineFaultError):
                 self._resumptions.restore_original_name(self._inspect(container))
                 self._job_init_files.get_marker(self._name).unlink(missing_ok=True)  # it is only a link
                 self._unstartable = True
             raise
+        self._apply_cpu_limit(container)
         if inherited.source:
             self._resumptions.remove_predecessor(inherited.source)
+
+    def _may_have_started(self, container: str) -> bool:
+        """Say whether the command of this attempt may have begun, although its start has ended in an error."""
+        try:
+            with self._engine.translate_errors("inspecting the container", passthrough=(NotFound,)):
+                document = self._engine.client().inspect_container(container)
+        except NotFound:
+            return False
+        except ExecutorError:
+            return True
+        state = self._resumptions.apply_current_attempt(document)["State"]
+        return parse_engine_time(str(state.get("StartedAt", ""))) is not None
 
     def _add_missing_account(self, container: str) -> None:
         if job_init.is_job(self._request):
@@ -483,10 +491,11 @@ class ContainerLaunch:
                     detail = f"a port is already in use on this machine: {port_users or text}"
                     raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
                 detail = strip_runtime_prefixes(text)
-                if is_leftover_error(text):
-                    raise LeftOverError(Cause.START_FAILED, detail, transient=True) from error
-                is_disk_full = "no space left on device" in text.lower()
-                raise ExecutorError(Cause.START_FAILED, detail, transient=is_disk_full) from error
+                if is_disk_full_error(error):
+                    raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+                if is_workload_fault(text):
+                    raise ExecutorError(Cause.START_FAILED, detail) from error
+                raise EngineFaultError(Cause.START_FAILED, detail, transient=True) from error
 
     def _start_behind_firewall(self, container: str) -> None:
         if self._attached:
@@ -539,8 +548,3 @@ def is_missing_network_error(error: APIError) -> bool:
     return is_ambiguous_network_error(error) or (
         error.status_code == 404 and "network" in text and "not found" in text
     )
-
-
-def is_leftover_error(text: str) -> bool:
-    """Say whether the engine's message means that its runtime still knows the container from an earlier start."""
-    return any(mark in text for mark in EXISTS) and any(mark in text for mark in LEFT_OVER)

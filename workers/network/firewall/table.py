@@ -55,7 +55,7 @@ class FirewallTable:
                 if error.cause is Cause.ENGINE_UNREACHABLE:
                     raise
                 detail = f"the firewall cannot be loaded: {error.detail}"
-                raise ExecutorError(error.cause, detail, transient=error.transient) from error
+                raise error.with_detail(detail) from error
 
     def may_contain(self, names: Collection[str]) -> bool:
         """Say whether one of these networks may be in the table. The call waits for nobody."""

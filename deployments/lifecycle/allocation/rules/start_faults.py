@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
@@ -38,17 +39,52 @@ START_FAULTS: Final[Mapping[Cause, Persistence]] = {
     Cause.STOPPED: Persistence.PERMANENT,
     Cause.GONE: Persistence.PERMANENT,
 }
+# A transient fault with one of these causes comes from the machine itself, and may be gone within seconds.
+MACHINE_CAUSES: Final = frozenset({Cause.START_FAILED, Cause.IMAGE_MISSING, Cause.CONFINEMENT})
+FIRST_PAUSE_S: Final = 0.5
+FIRST_START_TRIES: Final = 5
+# For work that has run before. It is a time, because each sweep of the node cuts the pauses short.
+ENGINE_FAULT_PATIENCE_S: Final = 600.0
 
 
-def should_retry_start(cause: Cause, *, is_flagged_transient: bool, has_run: bool) -> bool:
-    """Return whether a failed start is repeated, without using up a restart.
+@dataclass(frozen=True, slots=True)
+class StartFault:
+    """The error of a start. `is_engine_fault`: the engine has failed, and nothing shows that the workload is why."""
 
-    Work that has run before outlasts every transient fault, because nobody may be there to start it again. A first
-    start waits only for its engine and for space in its cache, so that its owner learns of a fault at once, and a bad
-    update is rolled back.
+    cause: Cause
+    is_flagged_transient: bool = False
+    is_engine_fault: bool = False
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether the same start can succeed later."""
+        persistence = START_FAULTS.get(self.cause, Persistence.PERMANENT)
+        return persistence is Persistence.TRANSIENT or (
+            persistence is Persistence.VARIES and self.is_flagged_transient
+        )
+
+
+def is_waited_out(fault: StartFault, *, has_run: bool) -> bool:
+    """Say whether a start is repeated for as long as the fault lasts, without using up a restart.
+
+    Work that has run before outlasts every known transient fault, because nobody may be there to start it again. A
+    first start waits only for its engine and for space in its cache, so that its owner soon learns of a fault, and a
+    bad update is rolled back.
     """
-    persistence = START_FAULTS.get(cause, Persistence.PERMANENT)
-    is_transient = persistence is Persistence.TRANSIENT or (
-        persistence is Persistence.VARIES and is_flagged_transient
-    )
-    return is_transient and (has_run or cause in (Cause.ENGINE_UNREACHABLE, Cause.CACHE_FULL))
+    if fault.cause in (Cause.ENGINE_UNREACHABLE, Cause.CACHE_FULL):
+        return fault.is_transient
+    return has_run and fault.is_transient and not fault.is_engine_fault
+
+
+def choose_retry_pause_s(
+    fault: StartFault, *, has_run: bool, failed_tries: int, failing_s: float
+) -> float | None:
+    """Return the time until the next try after a fault that is not waited out, or None if the attempt ends.
+
+    The tries are limited, because an unknown error of the engine may still be due to the workload.
+    """
+    if not (fault.is_engine_fault or (fault.is_transient and fault.cause in MACHINE_CAUSES)):
+        return None
+    if failed_tries >= FIRST_START_TRIES and (not has_run or failing_s >= ENGINE_FAULT_PATIENCE_S):
+        return None
+    return FIRST_PAUSE_S * 2.0 ** (min(failed_tries, FIRST_START_TRIES) - 1)

@@ -40,9 +40,9 @@ DISK_EVERY_S: Final = 5.0
 class HookFailedError(Exception):
     """A hook has not succeeded. This is no ExecutorError, or the launch would discard the container with its log."""
 
-    def __init__(self, cause: Cause, detail: str, *, transient: bool = False) -> None:
+    def __init__(self, cause: Cause, detail: str, *, reason: ExecutorError | None = None) -> None:
         super().__init__(detail)
-        self.error = ExecutorError(cause, detail, transient=transient)
+        self.error = reason.with_detail(detail) if reason else ExecutorError(cause, detail)
 
 
 class HookDeadline:
@@ -274,9 +274,7 @@ def _stream_output(
 
 
 def _build_hook_error(hook: LifecycleHook, error: ExecutorError) -> HookFailedError:
-    return HookFailedError(
-        error.cause, f"its {hook} could not run: {error.detail}", transient=error.transient
-    )
+    return HookFailedError(error.cause, f"its {hook} could not run: {error.detail}", reason=error)
 
 
 def _skip_until(known_ns: int, batches: Iterator[list[LogPiece]]) -> Iterator[list[LogPiece]]:

@@ -23,6 +23,12 @@ INIT_FAILED = re.compile(
 _RUNTIME_PREFIX = re.compile(
     r"(?:failed to create (?:shim task|shim|task for container)|(?:OCI runtime|runc) create failed): "
 )
+# The runtimes' words for a program, user, folder, mount, device or sysctl that the container cannot have. The status
+# of a failed start does not tell: Podman's is always 500, and Docker's is 400 whichever file it misses.
+_WORKLOAD_FAULT = re.compile(
+    r'exec: "|executable file|[Uu]nable to find (?:user|group)|chdir to|sysctl'
+    r"|error mounting .* not a directory|error gathering device information"
+)
 # A workload that runs out of memory first stops answering. Its health check may end it before the kernel does.
 MEMORY_BEFORE_UNHEALTHY = timedelta(seconds=5)
 STATES = {
@@ -164,6 +170,11 @@ def classify_exit(code: int, *, oom: bool, error: str, memory_bytes: int) -> tup
 def strip_runtime_prefixes(error: str) -> str:
     """Return the engine's error about a start without the prefixes that only name the layers of its runtime."""
     return _RUNTIME_PREFIX.sub("", error)
+
+
+def is_workload_fault(error: str) -> bool:
+    """Say whether the engine's error about a start blames the container's own command or settings."""
+    return _WORKLOAD_FAULT.search(error) is not None
 
 
 def detect_failed_start(execution: Execution, document: Container, last_error: str) -> Execution:

@@ -60,7 +60,7 @@ class ContainerFileCopier:
                 raise
             detail = f"{error.detail}; they stay in the container {self._source['Name'].lstrip('/')}"
             hint = f"{DMS} deploy --replace starts without them"
-            raise ExecutorError(error.cause, f"{detail}, and {hint}", transient=error.transient) from error
+            raise error.with_detail(f"{detail}, and {hint}") from error
 
     def _copy(self) -> None:
         with self._engine.translate_errors(PROGRESS_TEXT):

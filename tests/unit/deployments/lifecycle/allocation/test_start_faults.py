@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import re
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 import workers
-from deployments.lifecycle.allocation.rules.start_faults import START_FAULTS, should_retry_start
+from deployments.lifecycle.allocation.rules.start_faults import (
+    START_FAULTS,
+    StartFault,
+    choose_retry_pause_s,
+    is_waited_out,
+)
 from deployments.rules.failures import Cause
 
 pytestmark = pytest.mark.slow
@@ -58,8 +64,29 @@ def test_workers_raise_only_classified_causes():
         (Cause.BUILD_FAILED, True, False, False),
     ],
 )
-def test_only_transient_faults_are_retried(cause, is_flagged_transient, at_first_start, at_restart):
-    assert (
-        should_retry_start(cause, is_flagged_transient=is_flagged_transient, has_run=False) is at_first_start
-    )
-    assert should_retry_start(cause, is_flagged_transient=is_flagged_transient, has_run=True) is at_restart
+def test_only_transient_faults_are_waited_out(cause, is_flagged_transient, at_first_start, at_restart):
+    fault = StartFault(cause, is_flagged_transient)
+    assert is_waited_out(fault, has_run=False) is at_first_start
+    assert is_waited_out(fault, has_run=True) is at_restart
+
+
+@pytest.mark.parametrize(
+    ("fault", "has_run", "total_s"),
+    [
+        (StartFault(Cause.START_FAILED, is_flagged_transient=True, is_engine_fault=True), False, 7.5),
+        (StartFault(Cause.START_FAILED, is_flagged_transient=True, is_engine_fault=True), True, 607.5),
+        (StartFault(Cause.BUILD_FAILED, is_engine_fault=True), False, 7.5),
+        (StartFault(Cause.IMAGE_MISSING, is_flagged_transient=True), False, 7.5),
+        (StartFault(Cause.REGISTRY_UNREACHABLE, is_flagged_transient=True), False, 0),
+        (StartFault(Cause.START_FAILED), True, 0),
+    ],
+)
+def test_faults_of_the_machine_get_a_limited_number_of_tries(fault, has_run, total_s):
+    assert not is_waited_out(fault, has_run=has_run)
+    failing_s = 0.0
+    for tries in count(1):
+        pause_s = choose_retry_pause_s(fault, has_run=has_run, failed_tries=tries, failing_s=failing_s)
+        if pause_s is None:
+            break
+        failing_s += pause_s
+    assert failing_s == total_s
