@@ -1,4 +1,4 @@
-"""When this machine started, resumed and shut down."""
+"""When this machine started, resumed and shut down, and whether its user logs out."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from capabilities.config.numbers import NUMBERS
 
 # The two clocks are not read at the same instant.
 MIN_SUSPEND_S = 1.0
+CONTROL_GROUPS = Path("/proc/self/cgroup")
 
 
 def read_boot_time() -> datetime:
@@ -46,6 +47,31 @@ def detect_last_resume(marker: Path) -> datetime | None:
 def is_machine_shutting_down() -> bool:
     """Say whether systemd is shutting this machine down."""
     return _read_output("systemctl", "is-system-running").strip() == "stopping"
+
+
+def is_session_ending() -> bool:
+    """Say whether systemd is ending the login session or the terminal window in which this process runs."""
+    try:
+        query = build_session_query(CONTROL_GROUPS.read_text())
+    except OSError:
+        return False
+    return bool(query) and "deactivating" in _read_output("systemctl", *query).split()
+
+
+def build_session_query(control_groups: str) -> list[str]:
+    """Return the arguments with which `systemctl` tells the state of a process's session; none outside a session.
+
+    A service that is stopped by itself is no session, except one in which a desktop runs an application.
+    """
+    line = re.search(r"^\d+:(?:name=systemd)?:(/user\.slice/.*)$", control_groups, re.MULTILINE)
+    units = [name for name in line[1].split("/") if name.endswith((".scope", ".service"))] if line else []
+    match units:
+        case [manager, unit, *_] if manager.startswith("user@"):
+            is_window = unit.endswith(".scope") or unit.startswith("app-")
+            return ["--user", "is-active", unit] if is_window else ["is-active", manager]
+        case [unit, *_]:
+            return ["is-active", unit]
+    return []
 
 
 def find_last_shutdown_time() -> datetime | None:

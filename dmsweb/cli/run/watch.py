@@ -46,10 +46,11 @@ from dmsweb.client.follower import (
 )
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import retry_during_outage
-from workers.runtime.boot import is_machine_shutting_down
+from workers.runtime.boot import is_machine_shutting_down, is_session_ending
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
 SHUTDOWN_REQUEST_S = 10.0
+HANGUP_WAIT_S = 0.5
 # The results of a job that `--timeout` has stopped may still have to come from another machine.
 LATE_RESULTS_S = 600.0
 
@@ -70,8 +71,12 @@ class _Detach(BaseException):
 
 
 def _is_hangup(number: int) -> bool:
-    """Say whether a signal means that the terminal goes away. A shutdown sends SIGTERM before it closes terminals."""
-    return number == signal.SIGHUP or (number == signal.SIGTERM and is_machine_shutting_down())
+    """Say whether a signal means that the terminal goes away. A logout and a shutdown begin with SIGTERM."""
+    if number != signal.SIGTERM:
+        return number == signal.SIGHUP
+    # A SIGHUP that follows runs its own handler meanwhile. And systemd would signal a program that we start at once.
+    time.sleep(HANGUP_WAIT_S)
+    return is_session_ending() or is_machine_shutting_down()
 
 
 def format_attach_command(deployment_id: str, mappings: Sequence[ResultMapping]) -> str:

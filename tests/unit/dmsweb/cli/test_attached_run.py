@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -22,6 +23,7 @@ from dmsweb.home import Home
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.require import ROOT
 from tests.support.scripted_site import JOB_ID, RAW_ERROR, ScriptedSite, run_scripted_site
+from workers.runtime import boot
 
 pytestmark = pytest.mark.slow
 TIMEOUT_S = 60
@@ -125,6 +127,39 @@ def test_sigterm_of_a_shutdown_leaves_a_training_running(
     process.terminate()
     code, errors = finish(process)
     assert (code, "shutdown" in site.calls, ATTACH in errors) == (143, stops, not stops)
+
+
+def test_logout_leaves_a_training_running(site: ScriptedSite, start: Start) -> None:
+    process = start("run", "--gpu", "1", "alpine", "true")
+    assert read_line(process.stdout) == "first"
+    process.terminate()
+    time.sleep(0.1)  # if both signals were pending, Python would handle SIGHUP first
+    process.send_signal(signal.SIGHUP)
+    assert ATTACH in finish(process)[1]
+    assert "shutdown" not in site.calls
+
+
+@pytest.mark.parametrize(
+    ("group", "stopping", "expected"),
+    [
+        ("session-3.scope", "is-active session-3.scope", True),
+        ("session-3.scope", "", False),
+        ("user@1000.service/app.slice/vte-spawn-1.scope", "--user is-active vte-spawn-1.scope", True),
+        ("user@1000.service/app.slice/app-konsole@1.service", "--user is-active app-konsole@1.service", True),
+        ("user@1000.service/app.slice/train.service", "--user is-active train.service", False),
+        ("user@1000.service/app.slice/train.service", "is-active user@1000.service", True),
+    ],
+)
+def test_logout_without_a_hangup_shows_in_the_state_of_the_session(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str, stopping: str, expected: bool
+) -> None:
+    systemctl = tmp_path / "systemctl"
+    systemctl.write_text(f'#!/bin/sh\n[ "$*" = "{stopping}" ] && echo deactivating || echo active\n')
+    systemctl.chmod(0o755)
+    (tmp_path / "cgroup").write_text(f"0::/user.slice/user-1000.slice/{group}\n")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(boot, "CONTROL_GROUPS", tmp_path / "cgroup")
+    assert boot.is_session_ending() is expected
 
 
 def test_suggested_attach_command_keeps_the_results_option(start: Start, tmp_path: Path) -> None:
