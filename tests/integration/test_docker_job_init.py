@@ -21,12 +21,30 @@ from workers.executors.base import Cause
 from workers.executors.docker.executor import STOP_REQUEST
 from workers.executors.docker.job_init import rules
 from workers.executors.docker.job_init.files import JobInitFiles
+from workers.images.base import WITH_PYTHON
 from workers.images.base_files import list_shared_libraries
 
 pytestmark = pytest.mark.ci
 
 TRAINING = "trap 'sleep 0.3; echo saved; exit 0' {signal}; echo ready; while :; do sleep 0.05; done"
 ON_TERM = TRAINING.format(signal="TERM")
+# Like torchrun, it ends all workers after a signal, or a moment after one has failed. It only gives them no time.
+LAUNCHER = """#!/bin/env python3
+import os, signal, sys, time
+def kill_workers(*_):
+    for pid in workers:
+        os.kill(pid, signal.SIGKILL)
+    sys.exit(1)
+signal.signal(signal.SIGTERM, kill_workers)
+workers = [os.posix_spawn("/bin/sh", ["sh", "-c", script], os.environ) for script in sys.argv[1:]]
+while workers:
+    os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+    time.sleep(0.5)
+    pid, status = os.wait()
+    workers = [worker for worker in workers if worker != pid]
+    if status:
+        kill_workers()
+"""
 DESCRIBE = (
     "grep -E '^Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd; env | grep -v HOSTNAME | sort; id; pwd"
 )
@@ -84,6 +102,88 @@ def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
     ended = rig.docker.stop(job, 20)
     assert rig.text(job).split() == ["ready", "saved", "worker"]
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 0)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'sh -c "$0"',
+        'sh -c "$0" | cat',
+        'sh -c "$0" </dev/null',
+        """sh -c 'sh -c "$0"; echo next' "$0" """,
+        """sh -c 'trap : TERM; sh -c "$0"; true' "$0" """,
+    ],
+)
+def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str) -> None:
+    job = start_training(
+        rig, "sh", "-c", f"trap 'sleep 0.5; echo trap; exit' TERM; {script}; true", ON_TERM, stop_timeout_s=60
+    )
+    rig.docker.stop(job, 20)
+    assert rig.text(job, "stdout").split() == ["ready", "saved", "trap"]
+
+
+@pytest.mark.parametrize("handlers", ["TERM", "TERM INT QUIT"])
+def test_training_gets_one_signal_from_a_trap_that_passes_it_on(rig: Rig, handlers: str) -> None:
+    training = f"""import signal, time
+for name in {handlers.split()}:
+    signal.signal(signal.Signals["SIG" + name], lambda *_: print("signal", flush=True))
+print("ready", flush=True)
+signal.pause()
+time.sleep(1.5)
+"""
+    script = """trap 'sleep 0.5; kill $!; wait' TERM; python3 -c "$0" & wait"""
+    job = start_training(rig, "sh", "-c", script, training, params={"image": WITH_PYTHON})
+    rig.docker.stop(job, 20)
+    assert rig.text(job, "stdout").split() == ["ready", "signal"]
+
+
+@pytest.mark.parametrize(("seconds", "code"), [(2, "0"), (600, "143")])
+def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_gets_its_turn(
+    rig: Rig, seconds: int, code: str
+) -> None:
+    script = f"""trap 'echo $?; exit' TERM; sh -c 'echo ready; exec sleep {seconds}'; true"""
+    job = start_training(rig, "sh", "-c", script, stop_timeout_s=6)
+    rig.docker.stop(job, 6)
+    assert rig.text(job, "stdout").split() == ["ready", code]
+
+
+@pytest.mark.parametrize(
+    ("command", "second"),
+    [
+        (["torchrun"], "saves"),
+        (["torchrun"], "has no handler"),
+        (["python3", "-W", "ignore", "/bin/accelerate"], "saves"),
+        (["sh", "-c", 'torchrun "$0" "$1"; true'], "saves"),
+        (["sh", "-c", 'trap : TERM; torchrun "$0" "$1"; true'], "saves"),
+        (["torchrun"], "fails"),
+    ],
+)
+def test_workers_of_a_launcher_save_before_it_can_kill_them(
+    rig: Rig, command: list[str], second: str
+) -> None:
+    files = [
+        {"path": f"/bin/{name}", "content": LAUNCHER, "mode": "755"} for name in ("torchrun", "accelerate")
+    ]
+    handlers = {"saves": "trap 'exit 0' TERM", "has no handler": ":", "fails": "trap 'exit 1' TERM"}
+    first = "trap 'sleep 2; echo saved; exit 0' TERM; echo ready; sleep 600 & wait"
+    other = f"{handlers[second]}; echo other; sleep 600 & wait"
+    params = {"image": WITH_PYTHON, "files": files}
+    job = start_training(rig, *command, first, other, params=params, stop_timeout_s=60)
+    wait_for(lambda: "other" in rig.text(job), "the second worker")
+    assert rig.docker.stop(job, 20).exit_code != 137
+    assert "saved" in rig.text(job)
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "variables", "expected"),
+    [(120, [], "120"), (10, [], ""), (120, ["TORCH_ELASTIC_SHUTDOWN_TIMEOUT=7"], "7")],
+)
+def test_torchrun_is_told_a_longer_stop_timeout(
+    rig: Rig, timeout_s: int, variables: list[str], expected: str
+) -> None:
+    script = "echo $TORCH_ELASTIC_SHUTDOWN_TIMEOUT$DMS_JOB_STOP_TIMEOUT_S"
+    _, log = rig.run("sh", "-c", script, params={"environment": variables}, stop_timeout_s=timeout_s)
+    assert log.strip() == expected
 
 
 @pytest.mark.parametrize("name", ["INT", "QUIT"])

@@ -399,6 +399,7 @@ class ContainerLaunch:
         if job_init.is_job(request):
             # This comes after the digests of a kept container, so that one of an earlier release still fits.
             document["Env"] += self._list_thread_variables(document)
+            document["Env"] += job_init.list_launcher_variables(document, self._fetch_image_config())
             document = self._add_job_init(self._add_cache(document))
         document = drop_unsupported_limits(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)

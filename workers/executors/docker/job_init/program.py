@@ -3,9 +3,7 @@
 Arguments: the path of the marker, the number of the stop signal, and the command.
 
 Like an init, it passes each signal on to the command, and exits with the command's code. When the job is stopped, it
-also touches the marker, and waits for the processes that the command leaves behind. So a training still saves its
-checkpoint after the shell that started it has died. It never signals a whole process group, because PyTorch raises an
-error in the main process when a signal ends one of its data loaders.
+also touches the marker, brings the signal to the processes that have work to save, and waits for them; see `stopping`.
 
 The interpreter runs with only its built-in modules; see `runtime`.
 """
@@ -13,7 +11,8 @@ The interpreter runs with only its built-in modules; see `runtime`.
 import errno
 import os
 import sys
-import time
+
+from workers.executors.docker.job_init.stopping import INIT_PID, JobStop, send_signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,14 +20,15 @@ if TYPE_CHECKING:
 else:
     import _signal as signal  # `signal` only adds enums to it, and they need much of the standard library
 
-INIT_PID = 1
-POLL_S = 0.1
 DEFAULT_PATH = b"/bin:/usr/bin"
 NOT_FOUND_CODE, NOT_EXECUTABLE_CODE = 127, 126
 ELF_MAGIC = b"\x7fELF"
 # Variables that would load the image's libraries into this interpreter arrive with this prefix.
 DEFERRED_PREFIX = "DMS_JOB_"
 DEFERRED_VARIABLES = ("LD_PRELOAD", "LD_AUDIT")
+# The seconds between the stop signal and the kill. The command does not get this variable.
+STOP_TIMEOUT_VARIABLE = "DMS_JOB_STOP_TIMEOUT_S"
+DEFAULT_STOP_TIMEOUT_S = 10
 # The home of an account that the node has added, because the image has none for the job's user.
 ADDED_HOME = b"/.dms/home"
 
@@ -46,9 +46,11 @@ def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
         signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
         return exec_command([os.fsencode(word) for word in command], read_environment())
 
-    is_stopping = is_marked = False
+    stop, is_marked = None, False
     while True:
-        received = signal.sigwaitinfo(signals)
+        received = signal.sigtimedwait(signals, stop.advance()) if stop else signal.sigwaitinfo(signals)
+        if received is None:
+            continue
         if received.si_signo == signal.SIGCHLD:
             ended_pid, status = os.waitpid(main_pid, os.WNOHANG)
             if ended_pid:
@@ -56,12 +58,18 @@ def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
             continue
         # Signals from outside arrive through the init. Others come from the job itself, for example from `pkill`.
         if received.si_signo in (stop_signal, signal.SIGTERM) and received.si_pid <= INIT_PID:
-            is_stopping, is_marked = True, touch_marker(marker)
-        send_signal(main_pid, received.si_signo)
+            is_marked = touch_marker(marker)
+            if stop is None:
+                timeout_s = int(os.environ.get(STOP_TIMEOUT_VARIABLE, DEFAULT_STOP_TIMEOUT_S))
+                stop = JobStop(main_pid, received.si_signo, timeout_s)
+            else:
+                stop.repeat(received.si_signo)
+        else:
+            send_signal(main_pid, received.si_signo)
 
     code = 128 + os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
-    if is_stopping:
-        stop_orphans(stop_signal)
+    if stop:
+        stop.wait_for_orphans()
         if code == 0 and not is_marked:
             return 128 + stop_signal  # otherwise the job would count as finished
     return code
@@ -79,6 +87,7 @@ def read_environment() -> dict[bytes, bytes]:
     with open("/proc/self/environ", "rb") as file:
         entries = [entry.partition(b"=") for entry in file.read().split(b"\0")]
     environment = {name: value for name, _, value in entries if name}
+    environment.pop(STOP_TIMEOUT_VARIABLE.encode(), None)
     for name in DEFERRED_VARIABLES:
         if value := environment.pop(f"{DEFERRED_PREFIX}{name}".encode(), None):
             environment[name.encode()] = value
@@ -138,56 +147,6 @@ def touch_marker(marker: str) -> bool:
     except OSError:
         return False
     return True
-
-
-def send_signal(pid: int, number: int) -> None:
-    """Signal a process, unless it has ended or has changed to a user whom this one may not signal."""
-    try:
-        os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
-        return
-
-
-def stop_orphans(stop_signal: int) -> None:
-    """Signal each process once its parent has ended, and wait until none is left.
-
-    In `python train.py | tee log`, Python could not print any more if `tee` ended first. So a process that reads the
-    output of another gets the signal only after that one has ended, and after it has had a moment to read the rest.
-    """
-    signalled: set[int] = set()
-    earlier_outputs: set[str] = set()
-    while orphans := list_orphans():
-        outputs = {find_pipe(pid, descriptor=1) for pid in orphans} - {""}
-        for pid in orphans - signalled:
-            if find_pipe(pid, descriptor=0) not in outputs | earlier_outputs:
-                send_signal(pid, stop_signal)
-                signalled.add(pid)
-        earlier_outputs = outputs
-        time.sleep(POLL_S)
-
-
-def list_orphans() -> set[int]:
-    """Return the processes that the init has adopted."""
-    pids = {int(name) for name in os.listdir("/proc") if name.isdecimal()} - {os.getpid()}
-    return {pid for pid in pids if find_parent(pid) == INIT_PID}
-
-
-def find_parent(pid: int) -> int | None:
-    """Return the parent of a process, or None if the process is gone."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return int(file.read().rpartition(b") ")[2].split()[1])
-    except (OSError, IndexError):
-        return None
-
-
-def find_pipe(pid: int, *, descriptor: int) -> str:
-    """Return the name of the pipe behind a file descriptor of a process, or an empty string if it is no pipe."""
-    try:
-        target = os.readlink(f"/proc/{pid}/fd/{descriptor}")
-    except OSError:
-        return ""
-    return target if target.startswith("pipe:") else ""
 
 
 if __name__ == "__main__":

@@ -10,7 +10,11 @@ from capabilities.rules.variables import drop_variables, parse_variables
 from deployments.spec.ensemble.model import AllocationType
 from node.machine.rules.executors import get_abilities
 from workers.executors.base import LABEL
-from workers.executors.docker.job_init.program import DEFERRED_PREFIX, DEFERRED_VARIABLES
+from workers.executors.docker.job_init.program import (
+    DEFERRED_PREFIX,
+    DEFERRED_VARIABLES,
+    STOP_TIMEOUT_VARIABLE,
+)
 from workers.executors.docker.job_init.runtime import build_command_line
 from workers.executors.docker.rules.container import FOLDER, resolve_command_line
 from workers.executors.docker.rules.documents import Config, Container, NewContainer, NewMount
@@ -23,12 +27,24 @@ RUNTIME_PATH: Final = MOUNT_FOLDER / "runtime"
 MARKER_PATH: Final = MOUNT_FOLDER / "marker"
 # The first process needs up to 4 MiB, which a smaller job would miss.
 MIN_RAM_BYTES: Final = 32 << 20
+# From PyTorch 2.12 on, torchrun reads how long it waits between passing a signal on and killing its processes.
+TORCHRUN_TIMEOUT_VARIABLE: Final = "TORCH_ELASTIC_SHUTDOWN_TIMEOUT"
+TORCHRUN_DEFAULT_TIMEOUT_S: Final = 30
 
 
 def is_job(request: ExecutionRequest) -> bool:
     """Say whether the request is for a container task outside a compose file."""
     is_container_task = request.type == AllocationType.TASK and get_abilities(request.executor).adds_job_init
     return is_container_task and not request.workload.is_from_compose_file
+
+
+def list_launcher_variables(document: NewContainer, image: Config) -> list[str]:
+    """Return the variables that give a job its whole stop timeout when the signal does reach its launcher."""
+    timeout_s = document.get("StopTimeout", 0)
+    is_chosen = TORCHRUN_TIMEOUT_VARIABLE in parse_variables([*(image.get("Env") or ()), *document["Env"]])
+    if is_chosen or timeout_s <= TORCHRUN_DEFAULT_TIMEOUT_S:
+        return []
+    return [f"{TORCHRUN_TIMEOUT_VARIABLE}={timeout_s}"]
 
 
 def can_add_job_init(document: NewContainer) -> bool:
@@ -49,10 +65,14 @@ def add_job_init(
         {"Type": "bind", "Source": str(runtime), "Target": str(RUNTIME_PATH), "ReadOnly": True},
         {"Type": "bind", "Source": str(marker), "Target": str(MARKER_PATH), "ReadOnly": False},
     ]
+    environment = _defer_loader_variables(document["Env"], image.get("Env") or [])
+    environment = drop_variables(environment, {STOP_TIMEOUT_VARIABLE})
+    if "StopTimeout" in document:
+        environment.append(f"{STOP_TIMEOUT_VARIABLE}={document['StopTimeout']}")
     return document | {
         "Entrypoint": build_command_line(RUNTIME_PATH, MARKER_PATH, stop_signal),
         "Cmd": command,
-        "Env": _defer_loader_variables(document["Env"], image.get("Env") or []),
+        "Env": environment,
         "HostConfig": document["HostConfig"] | {"Mounts": [*document["HostConfig"]["Mounts"], *mounts]},
     }
 
