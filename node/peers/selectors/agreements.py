@@ -17,7 +17,7 @@ from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer
 from node.peers.rules.invitations import describe_site_capability
 from node.peers.rules.membership import MEMBER_CAPABILITIES
-from node.peers.selectors.pools import list_fellow_members
+from node.peers.selectors.pools import list_fellow_members, load_own_memberships
 
 
 def load_peer_agreements() -> dict[str, dict[str, Any]]:
@@ -36,10 +36,11 @@ def load_peer_agreements() -> dict[str, dict[str, Any]]:
             add(token.subject, "they", token)
     for token in _list_received_grants(context):
         add(token.issuer, "we", token)
+    own_memberships = load_own_memberships()
     for member in list_fellow_members():
-        if member.peer.did not in by_did:
+        if member.peer.did not in by_did and (own := own_memberships.get(member.pool)):
             add(member.peer.did, "they", member.membership.token)
-            add(member.peer.did, "we", member.membership.token)
+            add(member.peer.did, "we", own.token)
     return by_did
 
 

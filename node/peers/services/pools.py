@@ -168,7 +168,7 @@ def require_membership_unaffected(peer: Peer) -> None:
                 "membership_rests_on_site",
                 f"this site is in {describe_pool(own)} through {peer}, and would have to leave it",
                 status=409,
-                hint=f"`{DMS} machines peers block {peer.did}` keeps that site off your machines; "
+                hint=f"to keep that site off your machines, block it: `{DMS} machines peers block {peer.did}`; "
                 f"to leave the pool, end the agreement with {derive_peer_identity_name(own.inviter_did)}",
             )
 

@@ -14,6 +14,7 @@ from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
+from capabilities.rules.times import ns_to_datetime
 from capabilities.selectors import get_site_context
 from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
@@ -27,7 +28,7 @@ from node.gossip.services.exchange import run_gossip_round
 from node.models import Outgoing, Peer, PeerEvent
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
-from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
+from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing, load_peer_agreements
 from node.peers.selectors.pools import list_fellow_members, load_own_memberships
 from node.peers.services import invitations as joining
 from node.peers.services.peers import record_peer_failure
@@ -275,6 +276,13 @@ class TestMember:
         pool.records.append(sign_site_record(other, admit_member(pool.founder, pool.root, other.did)))
         pool.gossip()
         assert not get_site_context().parted
+
+    def test_rights_of_a_fellow_member_end_with_the_own_membership(self, here):
+        pool = join_pool(here)
+        other, token = pool.add_member("other")
+        pool.gossip()
+        assert token.expires_ns > pool.own.expires_ns
+        assert load_peer_agreements()[other.did]["until"] == ns_to_datetime(pool.own.expires_ns)
 
     def test_new_address_of_a_member_arrives_through_another(self, here):
         pool = join_pool(here)
