@@ -119,7 +119,7 @@ def shows(stock: DjangoCommands, deployment: str, progress: str) -> None:
 
 def copying(stock: DjangoCommands) -> str:
     """Deploy a task, and wait until its results are being copied."""
-    command = f"head -c {RESULT_BYTES} /dev/zero > /tmp/out"
+    command = f"head -c {RESULT_BYTES} /dev/urandom > /tmp/out"
     key = operations.deploy(
         stock.site, operations.make_ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
     )
@@ -127,18 +127,17 @@ def copying(stock: DjangoCommands) -> str:
     return key
 
 
-def results(stock: DjangoCommands, deployment: str) -> dict[str, int]:
-    """Return the size of each file of results, whole or not."""
-    found = (stock.home / "work" / "deployments" / deployment).rglob("*results*")
-    return {path.name: path.stat().st_size for path in found}
+def list_result_sizes(stock: DjangoCommands) -> list[int]:
+    """Return the size of each stored version of results."""
+    return [size for (size,) in sql(stock, "select size_bytes from deployments_resultsversion")]
 
 
-def wait_until_copy_hangs(stock, deployment):
+def wait_until_copy_hangs(stock):
     """Wait until the results stop growing. A worker that still reads buffered data notices a stop by itself."""
     sizes = [None]
 
     def has_stopped_growing():
-        sizes.append(sum(results(stock, deployment).values()))
+        sizes.append(len(list(stock.home.glob("work/volumes/*/.files/parts/*/*"))))
         return sizes[-2] == sizes[-1] > 0
 
     wait_for(has_stopped_growing, timeout_s=WAIT_S, every_s=1, what="the copy to hang")
@@ -146,8 +145,7 @@ def wait_until_copy_hangs(stock, deployment):
 
 def completed_with_results(stock: DjangoCommands, deployment: str) -> None:
     operations.wait_for_status(stock.site, deployment, "Completed")
-    ((name, size),) = results(stock, deployment).items()
-    assert name == "results.tar" and size > RESULT_BYTES
+    assert list_result_sizes(stock) == [RESULT_BYTES]
     assert rows(stock, deployment, "status, attempt") == [("completed", 1)]
 
 
@@ -191,7 +189,7 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
         stopping: "running",
     }.items():
         assert rows(stock, key, "status, attempt, reason") == [(status, 1, "")]
-    assert "results.tar" not in results(stock, storing) and not builders()
+    assert not list_result_sizes(stock) and not builders()
     service.reload()
     assert service.status == "running"
 
@@ -211,7 +209,7 @@ def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: D
         start(stock, "-n second@%h")
         storing = copying(stock)
         assert stalling.stalled.wait(WAIT_S)
-        wait_until_copy_hangs(stock, storing)
+        wait_until_copy_hangs(stock)
         stop(first)
     assert BACKSTOP in stock.output(first)
     completed_with_results(stock, storing)
