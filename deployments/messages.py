@@ -401,8 +401,7 @@ class DeploymentStartRequest(Message):
     resume: bool | None = Field(
         None,
         alias="Resume",
-        description="Whether jobs continue with their results. By default they do, unless they have finished or "
-        "their program has failed.",
+        description="Whether jobs continue with their results. By default they do, unless they have finished.",
     )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 

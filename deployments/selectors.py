@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NotRequired, TypedDict, TypeVar
 
-from django.db.models import Exists, Q, QuerySet
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import prefix_related_fields
@@ -37,6 +37,7 @@ from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import list_split_network_warnings
+from deployments.rules.outcomes import Outcome
 from deployments.rules.sharing import Level
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
@@ -50,6 +51,12 @@ ID_LENGTH = 64
 ID_SHORT = 8
 SHOWN = 5
 LATEST = 25
+# Jobs that were refused, or cancelled while they waited.
+NEVER_RAN = (
+    Q(only_tasks=True, status__in=states.TERMINAL, running_at=None)
+    & ~Q(outcome=Outcome.COMPLETED)
+    & ~Exists(Allocation.objects.filter(deployment=OuterRef("pk"), attempt__gt=0))
+)
 DEMANDS_KEPT = 256
 Row = TypeVar("Row", Deployment, Allocation)
 
@@ -221,9 +228,15 @@ def filter_serving_deployments(unfinished: Iterable[Deployment]) -> list[Deploym
 
 
 def find_last_active_deployment(newest_first: QuerySet[Deployment]) -> Deployment | None:
-    """Return the one that was submitted or started last. One that still names predecessors never took over."""
-    rows = newest_first.filter(predecessors=[])
-    if (newest := rows.first()) is None:
+    """Return the one that was submitted or started last.
+
+    One that still names predecessors never took over. A job that never ran counts only if no other did.
+    """
+    took_over = newest_first.filter(predecessors=[])
+    for rows in (took_over.exclude(NEVER_RAN), took_over):
+        if newest := rows.first():
+            break
+    else:
         return newest_first.first()
     later = DeploymentEvent.objects.filter(
         kind="start", at__gt=newest.created_at, deployment__in=rows.values("pk")

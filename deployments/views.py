@@ -10,6 +10,8 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.allocation.empty_starts import list_jobs_starting_empty
+from deployments.models import Deployment
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.allowances import grant_posted_allowances
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
@@ -27,6 +29,8 @@ NEW = "/dms/node/deployment/new"
 SHUTDOWN = "/dms/node/deployment/shutdown"
 START = "/dms/node/deployment/start"
 ALLOCATION_ACTIONS = {"restart": "restarted", "stop": "stopped"}
+# The answers to the question about results. With "default", only the jobs that have finished begin empty.
+RESUME_CHOICES = {"yes": True, "no": False, "default": None}
 DELETE = "/dms/node/deployment/delete"
 LEAVE = "/dms/node/deployment/share/leave"
 SHARE = "/dms/node/deployment/share"
@@ -94,14 +98,23 @@ def deployment_shutdown(request: HttpRequest, pk: str) -> HttpResponse:
 @require_POST
 @login_required
 def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
-    """Start an ended deployment again, or ask first because of its price."""
+    """Start an ended deployment again, or ask first because of its results or its price."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
         grant_posted_allowances(request, deployment.owner)
         accept_posted_sites(request)
-        options = {"Agreed": bool(request.POST.get("agreed")), "Queue": bool(request.POST.get("queue"))}
-        if request.POST.get("resume"):
-            options["Resume"] = True
+        options: dict[str, object] = {
+            "Agreed": bool(request.POST.get("agreed")),
+            "Queue": bool(request.POST.get("queue")),
+        }
+        if request.POST.get("resume") not in RESUME_CHOICES and (
+            question := _ask_about_results(request, deployment)
+        ):
+            return question
+        if (resume := RESUME_CHOICES.get(request.POST.get("resume", ""))) is not None:
+            options["Resume"] = resume
+        if name := request.POST.get("allocation"):
+            options["AllocationNames"] = [name]
         invoke_as_user(request, START, {"ID": deployment.pk, **options})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -114,12 +127,24 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     return redirect("deployment", pk=pk)
 
 
+def _ask_about_results(request: HttpRequest, deployment: Deployment) -> HttpResponse | None:
+    """Return the page that asks before jobs start without their results; None if no job would."""
+    is_requested, name = "start_over" in request.POST, request.POST.get("allocation")
+    jobs = list_jobs_starting_empty(deployment, [name] if name else [], False if is_requested else None)
+    if not jobs:
+        return None
+    context = {"it": deployment, "starting_empty": jobs, "empty_choice": "no" if is_requested else "default"}
+    return render(request, "deployments/start.html", context)
+
+
 @require_POST
 @login_required
 def deployment_allocation(request: HttpRequest, pk: str) -> HttpResponse:
     """Restart or stop one allocation."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     action, name = request.POST.get("act", ""), request.POST.get("allocation", "")
+    if action == "restart" and name and (question := _ask_about_results(request, deployment)):
+        return question
     with flash_refusals(request):
         if action not in ALLOCATION_ACTIONS:
             raise Refusal("invalid_request", f"there is no action {action[:20]!r}", hint="restart or stop")

@@ -247,7 +247,7 @@ def start_ended_deployment(
     `changed` means that it has just got a new version. Completed allocations then run again only if that version
     changes them. A sleeping deployment waits in the queue for capacity, and with `queue` any other does.
 
-    `resume` decides whether jobs continue with their results. By default they do, unless they finished or failed.
+    `resume` decides whether jobs continue with their results. By default they do, unless they have finished.
     `viewer` is the person who gets a refusal, if nobody else does.
     """
     with transaction.atomic():

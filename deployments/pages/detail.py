@@ -16,6 +16,7 @@ from capabilities.models import Identity
 from deployments.access.open.probes import PROBES
 from deployments.access.open.routes import resolve_service_name
 from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
 from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.version.selectors import (
@@ -379,6 +380,13 @@ class DeploymentPage:
     def startable(self) -> bool:
         """Whether the deployment has ended and this site can start it again."""
         return self.deletable and not self.deployment.site
+
+    @cached_property
+    def jobs_starting_empty(self) -> list[str]:
+        """The jobs that a start of the deployment begins without their results."""
+        if not filter_jobs_starting_empty(self.allocations):
+            return []
+        return list_jobs_starting_empty(self.deployment)
 
     @property
     def parts_startable(self) -> bool:

@@ -123,6 +123,8 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/node/deployment/files/git"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> RepositoryResponse: ...
     @overload
+    def __call__(self, path: Literal["/dms/node/deployment/files/list"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> UploadedFilesResponse: ...
+    @overload
     def __call__(self, path: Literal["/dms/node/deployment/files/missing"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> MissingParts: ...
     @overload
     def __call__(self, path: Literal["/dms/node/deployment/info"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> DeploymentInfoResponse: ...
@@ -154,6 +156,8 @@ class Call(Protocol):
     def __call__(self, path: Literal["/dms/node/deployment/move"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> MoveResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/node/deployment/new"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> NewDeploymentResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/node/deployment/new/previous"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> PreviousJobResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/node/deployment/open/client/end", "/dms/node/deployment/open/client/list"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Clients: ...
     @overload
@@ -511,6 +515,8 @@ class Helper(Protocol):
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/deployment/files/git"], payload: Mapping[str, object], *, yes: bool = ...) -> RepositoryResponse: ...
     @overload
+    def __call__(self, session: object, path: Literal["/dms/node/deployment/files/list"], payload: Mapping[str, object], *, yes: bool = ...) -> UploadedFilesResponse: ...
+    @overload
     def __call__(self, session: object, path: Literal["/dms/node/deployment/files/missing"], payload: Mapping[str, object], *, yes: bool = ...) -> MissingParts: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/deployment/info"], payload: Mapping[str, object], *, yes: bool = ...) -> DeploymentInfoResponse: ...
@@ -542,6 +548,8 @@ class Helper(Protocol):
     def __call__(self, session: object, path: Literal["/dms/node/deployment/move"], payload: Mapping[str, object], *, yes: bool = ...) -> MoveResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/deployment/new"], payload: Mapping[str, object], *, yes: bool = ...) -> NewDeploymentResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/node/deployment/new/previous"], payload: Mapping[str, object], *, yes: bool = ...) -> PreviousJobResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/deployment/open/client/end", "/dms/node/deployment/open/client/list"], payload: Mapping[str, object], *, yes: bool = ...) -> Clients: ...
     @overload
@@ -1037,7 +1045,7 @@ CapWay = TypedDict("CapWay", {"Through": str, "Capabilities": list[str], "Comman
 CapabilityResponse = TypedDict("CapabilityResponse", {"Registered": MachineCapability, "Available": MachineCapability, "Locked": dict[str, ResourcesDocument]})
 Catalogue = TypedDict("Catalogue", {"behaviors": list[CatalogueEntry]})
 CatalogueEntry = TypedDict("CatalogueEntry", {"path": str, "request": dict[str, Any], "response": dict[str, Any], "doc": str, "allowed": NotRequired[bool]})
-ChangePlanResponse = TypedDict("ChangePlanResponse", {"ID": str, "Name": str, "Base": NotRequired[Entry], "To": NotRequired[int], "Changed": bool, "Difference": Difference, "Stays": list[str], "Notes": list[str], "Fits": bool, "Reasons": list[Reason], "PriceBefore": TotalDocument, "PriceAfter": TotalDocument, "Lent": bool, "Ask": str, "SecondWriter": bool, "DiscardsUnchanged": NotRequired[list[str]], "Consent": NotRequired[list[Stranger]]})
+ChangePlanResponse = TypedDict("ChangePlanResponse", {"ID": str, "Name": str, "Base": NotRequired[Entry], "To": NotRequired[int], "Changed": bool, "Difference": Difference, "Stays": list[str], "Notes": list[str], "Fits": bool, "Reasons": list[Reason], "PriceBefore": TotalDocument, "PriceAfter": TotalDocument, "Lent": bool, "Ask": str, "SecondWriter": bool, "DiscardsUnchanged": NotRequired[list[str]], "StartsEmpty": NotRequired[list[str]], "Consent": NotRequired[list[Stranger]]})
 ChangedRow = TypedDict("ChangedRow", {"object": NotRequired[str], "key": NotRequired[str], "kind": NotRequired[str], "called": NotRequired[str], "named": NotRequired[dict[str, dict[str, str]]], "before": NotRequired[dict[str, Any] | None], "after": NotRequired[dict[str, Any] | None], "left_out": NotRequired[int]})
 ChannelEntry = TypedDict("ChannelEntry", {"Name": str, "Way": str, "Shown": str, "Kinds": list[str], "On": bool, "Lacks": str})
 ChannelListResponse = TypedDict("ChannelListResponse", {"Channels": list[ChannelEntry], "Kinds": dict[str, str], "Schemes": list[str]})
@@ -1289,6 +1297,7 @@ Port = TypedDict("Port", {"id": int, "port": int, "node": str, "allocation_id": 
 Preferences = TypedDict("Preferences", {"executors": NotRequired[list[str]], "owner_share": NotRequired[float], "min_price": NotRequired[dict[str, str]], "owners": NotRequired[dict[str, list[str]]], "opening_hours": NotRequired[Hours], "guest_hours": NotRequired[Hours], "lock_bids": NotRequired[float], "prefer": NotRequired[dict[str, float]], "idle_gpus": NotRequired[float], "gpu_sleep_after": NotRequired[float], "gpu_sleep_after_max": NotRequired[float], "container_rights": NotRequired[str], "require_contracts_for_deployment": NotRequired[bool], "ports_own_site": NotRequired[str], "ports_other_sites": NotRequired[str], "interruptible": NotRequired[bool], "keep_awake": NotRequired[bool], "guest_grace": NotRequired[float], "offline_days": NotRequired[float], "guest_mbits": NotRequired[float]})
 PreferencesResponse = TypedDict("PreferencesResponse", {"Preferences": Preferences, "Known": dict[str, str]})
 PreviewResponse = TypedDict("PreviewResponse", {"DID": str, "Name": str, "Addresses": list[str], "HasEndpoint": bool, "ExpiresAt": str, "Until": str, "We": list[Given], "They": list[Given], "Shared": bool})
+PreviousJobResponse = TypedDict("PreviousJobResponse", {"ID": str, "Version": int, "Ended": bool, "Stopping": bool})
 PriceResponse = TypedDict("PriceResponse", {"Limit": dict[str, str], "Price": TotalDocument, "Ask": str})
 ProblemDocument = TypedDict("ProblemDocument", {"type": NotRequired[str], "title": NotRequired[str], "status": NotRequired[int], "detail": NotRequired[str], "hint": NotRequired[str], "errors": NotRequired[list[ReasonDocument]]})
 Progress = TypedDict("Progress", {"at": str, "description": str, "done": float, "total": float | None, "percent": int | None, "unit": str, "rate_per_s": float | None, "elapsed_s": int, "remaining_s": int | None, "postfix": str, "words": str})
@@ -1398,6 +1407,8 @@ Transition = TypedDict("Transition", {"from": str, "to": str, "event": str, "tim
 Tunnel = TypedDict("Tunnel", {"Addresses": list[str], "DNS": str, "Subnets": list[str], "PeerKey": str, "Host": str, "Port": int})
 Update = TypedDict("Update", {"version": int, "previous": int, "state": str, "moves": list[str], "canary": int, "reason": str, "reason_code": str | None, "reason_fields": dict[str, Any] | None, "reasons": list[Reason], "failed": str, "created_at": str, "changed_at": str})
 UpdateResponse = TypedDict("UpdateResponse", {"OK": bool, "Error": str, "ID": str, "Version": int, "Changed": bool})
+UploadedFile = TypedDict("UploadedFile", {"path": str, "size": int, "modified": str, "chunks": list[str]})
+UploadedFilesResponse = TypedDict("UploadedFilesResponse", {"Files": list[UploadedFile]})
 Usage = TypedDict("Usage", {"Now": str, "Samples": list[SampleDocument]})
 UsageFigures = TypedDict("UsageFigures", {"Cores": float, "CoresHeld": float, "MemoryGiB": float, "MemoryHeldGiB": float, "DiskGiB": float, "GPUsHeld": float})
 UsageHistory = TypedDict("UsageHistory", {"at": list[float], "cpu_percent": list[float | None], "rx_bytes_per_s": list[float | None], "tx_bytes_per_s": list[float | None], "read_bytes_per_s": list[float | None], "written_bytes_per_s": list[float | None], "ram_used_bytes": list[int | None], "ram_limit_bytes": list[int | None], "disk_used_bytes": list[int | None], "pids": list[int | None], "gpus": NotRequired[list[list[GpuPortion]]], "step_s": int})

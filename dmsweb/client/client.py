@@ -32,7 +32,7 @@ from dmsweb.client.single_task import (
     SingleTask,
 )
 from dmsweb.client.submission import DeploymentOptions, Submitter
-from dmsweb.client.task_preparation import TaskInputs, prepare_task
+from dmsweb.client.task_preparation import Rerun, TaskInputs, prepare_task
 from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
 from dmsweb.home import Home
 from node.capability.rules.money import ABOVE_LIMIT
@@ -73,6 +73,7 @@ class RunOptions(TypedDict, total=False):
     team: str | None
     accept_price: bool
     move_after: Duration | None
+    resume: bool
 
 
 class Client:
@@ -191,11 +192,15 @@ class Client:
         max_parallel: int | None = None,
         retries: int | None = None,
         move_after: Duration | None = None,
+        resume: bool = True,
     ) -> Job | JobArray:
         """Submit a script or a command, and return without waiting for it.
 
         A script, such as "train.py", stands in place of the image, and `command` has its arguments. It runs in a copy
         of its project, with the project's packages. So does any other program with `project=True`.
+
+        If the last job of this script, or of this `name`, has failed or was stopped, it continues with today's code and
+        its results. `resume=False` starts over. If that job has not ended, Refusal `job_running` is raised.
 
         With `image=None`, the command runs in a sandboxed process.
         It works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
@@ -204,7 +209,7 @@ class Client:
         the options of `dms run`; a duration is seconds, a timedelta, or a text such as "10m".
         """
         arguments.require_booleans(
-            project=project, own_machines=own_machines, queue=queue, accept_price=accept_price
+            project=project, own_machines=own_machines, queue=queue, accept_price=accept_price, resume=resume
         )
         disk, first_word = arguments.parse_text("disk", disk), arguments.parse_text("image", image)
         folder, words = arguments.parse_upload(upload), arguments.split_command("command", command)
@@ -262,13 +267,19 @@ class Client:
         )
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
         check_price = partial(submitter.check_price, own=own_machines, on=options.on)
+        rerun = Rerun(resume, has_predecessors=bool(options.after)) if array_fields is None else None
         try:
-            prepared = prepare_task(self._session, task, inputs, disk=disk, check_price=check_price)
+            prepared = prepare_task(
+                self._session, task, inputs, disk=disk, check_price=check_price, rerun=rerun
+            )
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
         request = options.build_request() | {"Ensemble": prepared.ensemble}
         if array_fields is not None:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
+        if previous := prepared.previous:
+            previous.continue_with(submitter, request)
+            return Job(self._session, previous.id, past_attempts=previous.attempts)
         return self._submit_job(submitter, request)
 
     @add_hints_to_refusals()

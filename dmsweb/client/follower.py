@@ -13,7 +13,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TypedDict
 
@@ -59,11 +59,20 @@ class Snapshot:
     deployment: DeploymentSummary
     instances: list[answers.Allocation]
     checked_at: float
+    past_attempts: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def current_instances(self) -> list[answers.Allocation]:
-        """The instances that nothing has replaced."""
-        return [instance for instance in self.instances if instance.get("current", True)]
+        """The instances that nothing has replaced, except those whose end is that of a past attempt."""
+        return [
+            instance
+            for instance in self.instances
+            if instance.get("current", True) and not self._is_past(instance)
+        ]
+
+    def _is_past(self, instance: answers.Allocation) -> bool:
+        last_past = self.past_attempts.get(build_log_path(instance), -1)
+        return instance["status"] not in UNENDED and instance["attempt"] <= last_past
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +137,9 @@ class DeploymentFollower:
     Each attempt is read once for each of the `queries`. Their `tail` applies only to the logs that exist at the start,
     and their `attempt` ends the following with that attempt. Attempts that were over before the start are left out,
     unless `from_first_attempt`. While `reads_logs` is false, only the state is followed.
+
+    A job that continues has `past_attempts`: the last attempt of each instance before that, by its log's address.
+    Exactly the later ones are read.
     """
 
     def __init__(
@@ -138,17 +150,19 @@ class DeploymentFollower:
         names: Sequence[str] = (),
         *,
         from_first_attempt: bool = False,
+        past_attempts: Mapping[str, int] | None = None,
     ) -> None:
         self.reads_logs = True
         self._session = session
         self._id = deployment_id
         self._queries = queries
         self._names = names
-        self._skips_past = not from_first_attempt
+        self._skips_past = not (from_first_attempt or past_attempts)
+        self._past_attempts = past_attempts or {}
         self._has_one_attempt = any("attempt" in query for query in queries)
         self._logs: list[AttemptLog] = []
         # For each instance, the highest attempt that has a log in `_logs` or is left out.
-        self._last_attempts: dict[str, int] = {}
+        self._last_attempts = dict(self._past_attempts)
         self._waiting = Waiting()
         self._check_at = math.inf
         self._messages: queue.Queue[Event | _ReadingEnded | Exception] = queue.Queue(QUEUE_SIZE)
@@ -330,7 +344,8 @@ class DeploymentFollower:
         )
         rows = fetch_instances(self._session, self._id, replaced=True)
         instances = [row for row in rows if row.get("current", True) or not row.get("spare")]
-        return Snapshot(deployment, sorted(instances, key=lambda row: row["created_at"]), time.monotonic())
+        instances.sort(key=lambda row: row["created_at"])
+        return Snapshot(deployment, instances, time.monotonic(), self._past_attempts)
 
     def _read_log(self, log: AttemptLog) -> None:
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Literal, Self
 
@@ -36,10 +36,18 @@ class Job:
     The properties show it as it was last read. `refresh`, `wait` and `stop` read it again.
     """
 
-    def __init__(self, session: SiteSession, job_id: str, document: answers.Deployment | None = None) -> None:
+    def __init__(
+        self,
+        session: SiteSession,
+        job_id: str,
+        document: answers.Deployment | None = None,
+        *,
+        past_attempts: Mapping[str, int] | None = None,
+    ) -> None:
         self.id = job_id
         self._session = session
         self._document = document
+        self._past_attempts = past_attempts
 
     def __repr__(self) -> str:
         details = f" {self.name!r} {self.state}" if self._document else ""
@@ -147,8 +155,11 @@ class Job:
         query: dict[str, object] = {"stream": stream}
         if tail is not None:
             query["tail"] = tail
-        read = follow_log_lines if follow else read_log_lines
-        return read(self._session, self.id, service, query)
+        if not follow:
+            return read_log_lines(self._session, self.id, service, query)
+        return follow_log_lines(
+            self._session, self.id, service, query, None if tail is not None else self._past_attempts
+        )
 
     def metrics(self, service: str = "") -> dict[str, answers.Curve]:
         """Return the curves from each `metrics.csv` and `metrics.jsonl` in the results, by name, also while it runs.

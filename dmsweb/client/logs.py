@@ -44,10 +44,16 @@ def read_log_lines(
 
 
 def follow_log_lines(
-    session: SiteSession, deployment_id: str, service: str, query: Mapping[str, object]
+    session: SiteSession,
+    deployment_id: str,
+    service: str,
+    query: Mapping[str, object],
+    past_attempts: Mapping[str, int] | None = None,
 ) -> Iterator[str]:
     """Yield the lines of a service until it has ended, also those of its later attempts and instances."""
-    follower = DeploymentFollower(session, deployment_id, [query], [service] if service else [])
+    follower = DeploymentFollower(
+        session, deployment_id, [query], [service] if service else [], past_attempts=past_attempts
+    )
     name = ""  # the follower also reads the other replicas of a service
     for event in join_lines(follower.follow()):
         match event:

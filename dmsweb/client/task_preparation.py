@@ -13,6 +13,7 @@ from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.rerun.previous_job import PreviousJob, RunIdentity, find_job_to_continue
 from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
@@ -45,12 +46,21 @@ class TaskInputs:
 
 
 @dataclass(frozen=True, slots=True)
+class Rerun:
+    """The options that decide whether a single job continues an unfinished one."""
+
+    resume: bool
+    has_predecessors: bool
+
+
+@dataclass(frozen=True, slots=True)
 class PreparedTask:
-    """The ensemble of a task whose files and secrets the site has."""
+    """The ensemble of a task whose files and secrets the site has. It continues the job `previous`, if there is one."""
 
     ensemble: str
     script: ScriptRun | None = None
     upload: SelectedUpload | None = None
+    previous: PreviousJob | None = None
 
     def explain_failure(self, output: str) -> list[str]:
         """Return hints for the job that has failed with this output."""
@@ -75,25 +85,40 @@ def prepare_task(
     *,
     disk: str,
     check_price: Callable[[str], object],
+    rerun: Rerun | None,
 ) -> PreparedTask:
     """Send a task's inputs to the site. All that can be refused comes before the upload, also its price.
 
-    `disk` is the size that the person has named, if any. Raises ShorthandError, InvalidArgument or Refusal.
+    `disk` is the size that the person has named, if any. The task of an array or a schedule has no `rerun`.
+    Raises ShorthandError, InvalidArgument or Refusal.
     """
-    script, upload = inputs.script, None
+    script, upload, previous, is_name_chosen = inputs.script, None, None, bool(task.name)
     if inputs.include and inputs.folder is None:
         raise InvalidArgument("--include needs a script or --upload")
     if script:
         require_current_site(session)
         task = script.complete_task(task)
     render_valid_ensemble(task)
+    has_results = bool(task.results or task.has_upload) and not task.sleep_after
+    if rerun and has_results and (script or is_name_chosen):
+        identity = RunIdentity.derive(
+            task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen
+        )
+        task = replace(task, metadata=identity.build_metadata())
+        previous = find_job_to_continue(session, identity, resume=rerun.resume and not task.fresh_results)
+        if previous and rerun.has_predecessors:
+            detail = (
+                f"{previous.name} ({previous.id[:8]}) has not finished, and cannot wait for other work again"
+            )
+            hint = "leave out --after to continue it, or add --no-resume to start over"
+            raise Refusal("job_unfinished", detail, status=409, hint=hint)
     if inputs.folder is not None:
         options = task.build_upload_options(inputs.include)
         upload = prepare_upload(
             session, inputs.folder, script.complete_upload_options(options) if script else options
         )
     if script and isinstance(upload, SelectedUpload):
-        task = replace(task, metadata=script.describe_commit(upload))
+        task = replace(task, metadata={**task.metadata, **script.describe_commit(upload)})
     if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
         task = replace(task, uses_free_disk=True)
     task = add_secrets(session, task, inputs.secret_values)
@@ -101,4 +126,4 @@ def prepare_task(
     check_price(ensemble)
     if upload is not None:
         ensemble = upload_task_folder(session, task, upload, disk=disk)
-    return PreparedTask(ensemble, script, upload if isinstance(upload, SelectedUpload) else None)
+    return PreparedTask(ensemble, script, upload if isinstance(upload, SelectedUpload) else None, previous)

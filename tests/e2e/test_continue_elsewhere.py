@@ -46,8 +46,7 @@ def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(b
                 assert site.cli("logs", "training").stdout == "found 1\n"
 
                 page = window.open(f"/deployments/{job.id}/")
-                page.get_by_label("More actions").click()
-                page.get_by_role("button", name="Continue with its results").click()
+                page.get_by_role("button", name="Start", exact=True).click()
                 expect(page.get_by_text("training starts again")).to_be_visible()
                 site.cli("deployments", "wait", "training")
                 assert site.cli("logs", "training").stdout == "found 2\n"

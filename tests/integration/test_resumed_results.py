@@ -121,8 +121,8 @@ def test_job_of_release_0_5_continues_after_the_upgrade(failed):
     assert read_output(start(failed, resume=True)) == "found epoch0"
 
 
-def test_plain_start_of_a_failed_job_begins_anew_and_keeps_the_earlier_archive(failed):
-    job = start(failed)
+def test_start_without_results_begins_anew_and_keeps_the_earlier_ones(failed):
+    job = start(failed, resume=False)
     assert read_output(job) == "found uploaded" and AllocationResults().open(job, 1)
 
 
@@ -130,7 +130,7 @@ def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_st
     broken = build_job(failed.owner)
     broken["allocations"]["one"]["execution"]["user"] = "nobody-has-this-name"
     assert apply(failed, broken, resume=True).reason == "start_failed"
-    job = apply(failed, build_job(failed.owner, results=["logs", "out"]), resume=False)
+    job = apply(failed, build_job(failed.owner, results=["logs", "out"]), resume=None)
     assert read_output(job) == "found epoch0"
 
 

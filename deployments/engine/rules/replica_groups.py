@@ -37,11 +37,7 @@ def restart_or_stop_failed_groups(facts: DeploymentFacts, now: datetime) -> Iter
         if first_failure.key not in trial_keys and can_group_restart(
             spec, first_failure.cause, failure_times, now
         ):
-            yield Retire(
-                ReplicasRestartAfterFailure(wording.explain_failure(first_failure)),
-                tuple(replicas),
-                discards_results=first_failure.cause not in MACHINE_CAUSES,
-            )
+            yield Retire(ReplicasRestartAfterFailure(wording.explain_failure(first_failure)), tuple(replicas))
         elif running := tuple(
             instance for instance in replicas if instance.active and instance.key not in trial_keys
         ):

@@ -144,14 +144,9 @@ def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
         or instance.cause == Cause.GPU_FAILED
         or (instance.node, instance.machine.id) not in active_placements
     )
-    for (reason, is_retry), instances in group_instances(
-        displaced,
-        lambda instance: (
-            instance.end_reason or instance.end_cause,
-            instance.interruption is Interruption.SITE_OFFLINE,
-        ),
-    ).items():
-        yield Retire(reason, instances, discards_results=is_retry)
+    by_reason = group_instances(displaced, lambda instance: instance.end_reason or instance.end_cause)
+    for reason, instances in by_reason.items():
+        yield Retire(reason, instances)
 
 
 def retire_unresumable(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -311,10 +306,11 @@ def retire_left_behind(facts: DeploymentFacts, now: datetime) -> Iterator[Action
     retired = (instance for instance in unplaced if instance.retired)
     moving_nodes = {instance.node for instance in retired if not facts.is_outdated(instance)}
     moving_nodes -= {instance.node for instance in (*facts.active, *facts.paused.values())}
-    ended = tuple(
+    ended = (
         instance
         for instance in facts.instances
         if instance.node in moving_nodes and instance.desired is Desired.RUN
     )
-    if ended:
-        yield Retire(GroupMoves(), ended, discards_results=True)
+    by_completion = group_instances(ended, lambda instance: instance.status is AllocationStatus.COMPLETED)
+    for has_completed, instances in by_completion.items():
+        yield Retire(GroupMoves(), instances, discards_results=has_completed)

@@ -50,7 +50,8 @@ def start_version_change(
     now: datetime,
     canary: int = 0,
     deadline_s: float | None = None,
-    resume: bool = False,
+    resume: bool | None = None,
+    queue: bool = False,
     viewer: Identity | None = None,
 ) -> Update | None:
     """Make `version` the desired version on behalf of the user `name`, and return the update that rolls it out.
@@ -58,7 +59,7 @@ def start_version_change(
     An ended deployment starts again. Return None if there is nothing to roll back to: the deployment has not started
     anything yet, or it has ended and either never ran or has only tasks.
 
-    Unfinished jobs keep their results. With `resume`, so do those that have finished or failed.
+    `resume` and `queue` are as for `start_ended_deployment`.
     """
     require_changeable(deployment)
     previous_id, base_round = deployment.version_id, deployment.attempt
@@ -71,8 +72,7 @@ def start_version_change(
     if load_version_ensemble(version.pk).autoscaled:
         # Keep the placed replicas until the autoscaler changes the count. An unplaced one would fail the update.
         deployment.copies = count_placed_replicas(deployment)
-    if not resume:
-        discard_results_for_start(_list_changed_jobs(deployment, version))
+    discard_results_for_start(_list_changed_jobs(deployment, version), resume)
     active_update.set_desired_version(deployment, version, now)
     event = VersionApplied(name, version.number, version.note)
     record_timeline_event(deployment, EventKind.UPDATE, event, actor=version.author, version=version.number)
@@ -113,7 +113,8 @@ def start_version_change(
             now=now,
             deadline_s=deadline_s,
             changed=True,
-            resume=resume or None,
+            queue=queue,
+            resume=resume,
             viewer=viewer,
         )
     else:

@@ -21,6 +21,7 @@ from deployments.operations.change import messages, selectors
 from deployments.operations.change.discarded_files import (
     describe_discarded_files,
     list_discarded_files,
+    list_jobs_rerun_empty,
     list_unchanged_services,
 )
 from deployments.operations.change.preview import (
@@ -186,7 +187,8 @@ def _apply_and_respond(
             canary=request.canary,
             deadline_s=request.deadline_s,
             base=request.base_version,
-            resume=request.resume,
+            resume=request.resume_choice,
+            queue=request.queue,
         )
     number = (version or change.deployment.version).number
     return messages.UpdateResponse(id=change.deployment.pk, version=number, changed=version is not None)
@@ -279,6 +281,7 @@ def build_change_plan_response(change: VersionChange) -> messages.ChangePlanResp
         "notes": notes,
         "discards_unchanged": list_unchanged_services(discarded, change) or None,
         "second_writer": bool(writers),
+        "starts_empty": list_jobs_rerun_empty(change) or None,
     }
     return _serialize_outlook(deployment.name, preview_change(change)).model_copy(update=fields)
 

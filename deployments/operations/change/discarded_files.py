@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.operations.change.rules.difference import Fate
 from deployments.operations.change.services import VersionChange
-from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.rules.states import ALLOCATION_TERMINAL, TERMINAL
 from deployments.rules.versions import normalize_immutable_fields
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
 
@@ -51,6 +52,15 @@ def list_discarded_files(change: VersionChange) -> list[OwnFiles]:
         if files.spec.name in ending
         or (change.difference and _changes_machine(files.instance, change.ensemble))
     ]
+
+
+def list_jobs_rerun_empty(change: VersionChange) -> list[str]:
+    """Return the finished jobs that a change runs again, by default without their results."""
+    deployment = change.deployment
+    if not change.difference:
+        return list_jobs_starting_empty(deployment) if deployment.status in TERMINAL else []
+    changed = [item.name for item in change.difference.allocations if item.fate is Fate.CHANGES]
+    return filter_jobs_starting_empty(deployment.allocations.filter(name__in=changed).defer("spec"))
 
 
 def list_unchanged_services(discarded: Iterable[OwnFiles], change: VersionChange | None = None) -> list[str]:

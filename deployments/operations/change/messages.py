@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from deployments.messages import (
     AGREED_HELP,
@@ -73,11 +73,24 @@ class ChangeOptions(Message):
         None, alias="Machines", description=f"{MACHINES_HELP} Default: as it is."
     )
     resume: bool = Field(
-        False,
-        alias="Resume",
-        description="Jobs that have finished or failed also continue with their results.",
+        False, alias="Resume", description="Jobs that have finished also continue with their results."
     )
+    no_resume: bool = Field(
+        False, alias="NoResume", description="The jobs that start again begin without their results."
+    )
+    queue: bool = Field(False, alias="Queue", description="An ended deployment waits if it does not fit now.")
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
+
+    @model_validator(mode="after")
+    def _require_one_resume_choice(self) -> Self:
+        if self.resume and self.no_resume:
+            raise ValueError("Resume excludes NoResume")
+        return self
+
+    @property
+    def resume_choice(self) -> bool | None:
+        """Whether jobs continue with their results; None leaves it to their state."""
+        return self.resume if self.resume or self.no_resume else None
 
 
 class UpdateRequest(ChangeOptions):
@@ -202,6 +215,11 @@ class ChangePlanResponse(Message):
         description="Replicas would begin to write to one volume; a note says which.",
     )
     discards_unchanged: list[str] | None = Field(None, alias="DiscardsUnchanged", description=DISCARDS_HELP)
+    starts_empty: list[str] | None = Field(
+        None,
+        alias="StartsEmpty",
+        description="The finished jobs that run again, and begin without their results unless `Resume` is set.",
+    )
     consent: list[Shaped[Stranger]] | None = Field(None, alias="Consent", description=CONSENT_HELP)
 
 

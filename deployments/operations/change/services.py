@@ -167,7 +167,8 @@ def apply_version_change(
     canary: int = 0,
     deadline_s: float | None = None,
     base: int | None = None,
-    resume: bool = False,
+    resume: bool | None = None,
+    queue: bool = False,
 ) -> Version | None:
     """Make a change the wanted version, and return that; None if nothing differs. An ended deployment starts again.
 
@@ -190,7 +191,8 @@ def apply_version_change(
                     name=author.name,
                     now=now,
                     deadline_s=deadline_s,
-                    resume=resume or None,
+                    queue=queue,
+                    resume=resume,
                     viewer=change.viewer,
                 )
                 if ensemble.timing.hours:
@@ -228,6 +230,7 @@ def apply_version_change(
             canary=canary,
             deadline_s=deadline_s,
             resume=resume,
+            queue=queue,
             viewer=change.viewer,
         )
         record_version_notices(

@@ -182,6 +182,7 @@ def _apply(
         "BaseVersion": _parse_version_number(form.get("base")),
         "Canary": int(bool(form.get("canary"))),
         "Agreed": bool(form.get("agreed")),
+        "Resume": bool(form.get("resume")),
     }
     try:
         response = invoke_as_user(request, path, payload | options)

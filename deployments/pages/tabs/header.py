@@ -19,7 +19,7 @@ from deployments.access.open.selectors import Publication, list_publications
 from deployments.access.open.visits import ensure_web_address
 from deployments.access.sharing.selectors import SharingParty, list_colleague_names, list_sharing_parties
 from deployments.access.sharing.teams import list_permitted_teams
-from deployments.lifecycle.allocation.rules.results import starts_empty
+from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty
 from deployments.lifecycle.allocation.selectors import list_gpu_models
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble, format_job_command
@@ -264,9 +264,13 @@ class DeploymentHeader:
     @property
     def resumable(self) -> bool:
         """Whether the head offers to continue a job that Start would begin without its results."""
-        return self.startable and any(
-            row.resume and starts_empty(row.status, row.reason, resume=None) for row in self.page.allocations
-        )
+        return self.startable and bool(self.page.jobs_starting_empty)
+
+    @property
+    def can_start_over(self) -> bool:
+        """Whether the head offers to begin a job empty that Start would continue."""
+        with_results = filter_jobs_starting_empty(self.page.allocations, resume=False)
+        return self.startable and with_results != filter_jobs_starting_empty(self.page.allocations)
 
     @property
     def movable(self) -> bool:

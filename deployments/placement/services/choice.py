@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
 
-from django.db.models import F, Window
+from django.db.models import F, Q, Window
 from django.db.models.functions import RowNumber
 
 from capabilities.config.numbers import NUMBERS
@@ -38,6 +38,7 @@ from deployments.placement.matching import (
     list_conflicting_constraints,
     solve_placement,
 )
+from deployments.rules.failures import PLACE_LOST
 from deployments.rules.reasons import ReasonLine, build_reason_line
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.model import EdgeSpec, Ensemble
@@ -68,6 +69,9 @@ class SiteReliability:
 
 OWN = SiteReliability(1.0, 1.0)
 SAME_SITE = Reason("standby", "its site has the primary or another standby", "redundancy")
+RESULTS_ELSEWHERE = Reason(
+    "results", "another machine has the results with which the job continues", "results"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,10 +103,13 @@ def decide_round(
     offered = [row for row in answers if row.verdict == Verdict.OFFERED]
     if not answers:
         offered = list_valid_bids(request, now)
-    names, placed_nodes, priced, problem = _build_round_problem(
-        request, ensemble, _prefer_other_sites(request, offered)
-    )
+    eligible = _prefer_other_sites(request, offered)
+    preferred = _prefer_machines_with_results(request, eligible)
+    names, placed_nodes, priced, problem = _build_round_problem(request, ensemble, preferred)
     placement = solve_within_time_limit(problem)
+    if not placement.is_complete and len(preferred) < len(eligible):
+        names, placed_nodes, priced, problem = _build_round_problem(request, ensemble, eligible)
+        placement = solve_within_time_limit(problem)
     offers = {(offer.ensemble_node, offer.provider): offer for offer in problem.offers}
     explanations = {
         (explanation.offer.ensemble_node, explanation.offer.provider): explanation
@@ -111,7 +118,10 @@ def decide_round(
     for row in offered:
         key = (row.ensemble_node, str(row.node_id))
         if key not in offers:
-            row.verdict, row.why = Verdict.LOST, SAME_SITE.document()
+            row.verdict, row.why = (
+                Verdict.LOST,
+                (RESULTS_ELSEWHERE if row in eligible else SAME_SITE).document(),
+            )
             continue
         row.cost, row.terms = offers[key].cost, dict(offers[key].terms)
         if (explanation := explanations.get(key)) is not None:
@@ -145,6 +155,28 @@ def _prefer_other_sites(request: BidRequest, offered: list[Bid]) -> list[Bid]:
     return [row for row in offered if row.node.site not in sites] or offered
 
 
+def _prefer_machines_with_results(request: BidRequest, offered: list[Bid]) -> list[Bid]:
+    """Return the bids that count first. A job that stays on its machine needs no transfer of its results."""
+    machines = _map_machines_with_results(request)
+    staying = {row.ensemble_node for row in offered if machines.get(row.ensemble_node) == row.node_id}
+    return [
+        row
+        for row in offered
+        if row.ensemble_node not in staying or machines[row.ensemble_node] == row.node_id
+    ]
+
+
+def _map_machines_with_results(request: BidRequest) -> dict[str, object]:
+    """Return the key of the machine of each ensemble node whose job is to continue, unless it was driven from there."""
+    if request.round <= 1 or request.standby or request.deployment is None:
+        return {}
+    jobs = request.deployment.allocations.filter(desired=Desired.RETIRE, interruption=None).exclude(
+        resume=None
+    )
+    continuing = jobs.filter(Q(results_since=None) | Q(results_since__lte=F("attempt")), attempt__gt=0)
+    return dict(continuing.exclude(reason__in=PLACE_LOST).values_list("ensemble_node", "node"))
+
+
 def list_valid_bids(request: BidRequest, now: datetime) -> list[Bid]:
     """Return the bids of a round that have not expired."""
     rows = request.bids.filter(verdict=Verdict.OFFERED).select_related("node__identity").order_by("pk")
@@ -175,15 +207,16 @@ def _build_round_problem(
 
 
 def has_sufficient_bids(request: BidRequest, now: datetime) -> bool:
-    """Return whether the bids so far suffice for a placement; False if edges have to be measured first."""
+    """Return whether the bids so far suffice for a placement; False if edges or a job's machine are awaited."""
     if request.deployment is None:
         return False
     ensemble = load_scaled_ensemble(request.deployment)
     if list_constrained_edges(ensemble):
         return False
-    return solve_within_time_limit(
-        _build_round_problem(request, ensemble, list_valid_bids(request, now))[-1]
-    ).is_complete
+    offered = list_valid_bids(request, now)
+    if not set(_map_machines_with_results(request).values()) <= {row.node_id for row in offered}:
+        return False
+    return solve_within_time_limit(_build_round_problem(request, ensemble, offered)[-1]).is_complete
 
 
 def solve_within_time_limit(problem: PlacementProblem) -> Placement:

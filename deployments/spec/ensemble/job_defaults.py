@@ -10,6 +10,10 @@ SINGLE_JOB_NAME: Final = "main"
 # Without it, `print` shows nothing until 8 KiB have come together, and a stop loses that text.
 UNBUFFERED: Final = "PYTHONUNBUFFERED"
 LONGEST_NAME: Final = 60
+# The keys in `metadata` by which `run` finds its job again: the percent-encoded path of the uploaded folder, and a
+# digest of the command and its variables.
+RUN_FOLDER: Final = "run_folder"
+RUN_COMMAND: Final = "run_command"
 
 
 def derive_job_name(command: str) -> str:

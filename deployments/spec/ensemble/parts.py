@@ -8,6 +8,7 @@ from typing import Any
 
 from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.graph import map_cross_node_dependencies
+from deployments.spec.ensemble.job_defaults import RUN_FOLDER
 from deployments.spec.ensemble.model import (
     REDEPLOY,
     AllocationSpec,
@@ -58,6 +59,8 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
         ensemble,
         nodes=nodes,
         allocations=allocations,
+        # A path on the person's computer is not the provider's business.
+        metadata={key: value for key, value in ensemble.metadata.items() if key != RUN_FOLDER},
         edges=(),
         exclude_peers=(),
         site="",

@@ -53,7 +53,7 @@ class ChangeOptions:
     wait: bool
     timeout: float
     yes: bool
-    resume: bool = False
+    resume: bool | None = None
 
 
 def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -85,9 +85,9 @@ def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
             help=f"Pause the rolling update after this many replicas, until {DMS} deployments promote.",
         ),
         click.option(
-            "--resume",
-            is_flag=True,
-            help="Continue a job with its results, even if it has failed or finished.",
+            "--resume/--no-resume",
+            default=None,
+            help="Continue a job with its results, or start it empty. Default: continue, unless it has finished.",
         ),
         click.option("--note", default="", help="A remark for the history."),
     ):
@@ -130,8 +130,8 @@ def submit_change(
     }
     if options.deadline is not None:
         request["DeadlineSeconds"] = options.deadline
-    if options.resume:
-        request["Resume"] = True
+    if options.resume is not None:
+        request["Resume" if options.resume else "NoResume"] = True
     idle = not plan["Changed"] and plan["Base"]["state"] != "ended"
     # The timeline so far is not that of this change.
     event_offset = fetch_event_count(session, plan["ID"]) if options.wait else 0

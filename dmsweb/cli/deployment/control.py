@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import time
+from itertools import islice
 from typing import Final
 
 import click
@@ -29,14 +30,17 @@ from dmsweb.cli.deployment.services import deployment_services_argument, resolve
 from dmsweb.cli.deployment.waiting import fetch_event_count, wait_and_report_outcome
 from dmsweb.client import answers
 from dmsweb.client.instances import UNENDED
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden, warn_on_refusal
+from dmsweb.client.rerun.changed_files import iter_changed_files
 from dmsweb.client.waiting import watch_site
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
+from workers.storage.browse.tree import format_file_name
 
 DELETE: Final = "/dms/node/deployment/delete"
 STATUS: Final = "/dms/node/deployment/status"
 NOT_ENDED = "deployment_not_ended"
+CHANGED_NAMED_MAX: Final = 3
 _wait_option = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout_option = click.option(
     "--timeout", type=Seconds(0), default=120.0, help="With --wait: seconds to wait; then exit code 3."
@@ -402,12 +406,27 @@ def _stop_allocations(
     return stopped
 
 
+def _warn_of_older_code(session: Session, deployment_id: str) -> None:
+    """Say that a job runs its last upload, if the folder has changed since."""
+    with warn_on_refusal(session.output, "its upload could not be compared with the folder"):
+        job = session.deployment(deployment_id)
+        names = [
+            format_file_name(path) for path in islice(iter_changed_files(session, job), CHANGED_NAMED_MAX + 1)
+        ]
+        if names:
+            listed = ", ".join(names[:CHANGED_NAMED_MAX]) + (" and more" if names[CHANGED_NAMED_MAX:] else "")
+            session.output.warn(
+                f"{job['name']} runs the code that was uploaded earlier; changed since: {listed}",
+                f"for today's code: {DMS} stop {deployment_id[:8]}, and the same {DMS} run again",
+            )
+
+
 @cli_command("start", help="Start a stopped or failed deployment again, or only some of its services.")
 @deployment_services_argument
 @click.option(
     "--resume/--no-resume",
     default=None,
-    help="Continue a job with its results, or start it empty. Default: continue, unless it finished or failed.",
+    help="Continue a job with its results, or start it empty. Default: continue, unless it has finished.",
 )
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
 @make_wait_timeout_option(120)
@@ -432,6 +451,8 @@ def start(
         ", ".join(key.split(".", 1)[-1] for key in response["Started"]),
     )
     message = f"starting {started} of {name}" if started else f"{name}: nothing of it has ended"
+    if started:
+        _warn_of_older_code(session, response["ID"])
     if unreached := response.get("Unreached"):
         message += f", once {', '.join(unreached)} answers again"
     if not wait:

@@ -54,8 +54,7 @@ def explain_failure(
         for hint in dict.fromkeys(filter(None, (reason.get("hint") for reason in document["reasons"]))):
             output.log(f"  hint: {hint}")
     elif instances[0].get("had_oom_kill"):
-        # The program has ended with its own exit code, so it keeps its results only with --resume.
-        hint = f"continue with more memory: {DMS} deployments resize {deployment_id[:8]} --ram SIZE --resume"
+        hint = f"continue with more memory: {DMS} deployments resize {deployment_id[:8]} --ram SIZE"
         output.print_problem({"detail": instances[0]["detail"], "hint": hint})
     elif at_terminal:  # a script gets only the command's own output
         print_placement_warnings(session, document.get("warnings", []), with_rights=True)

@@ -15,7 +15,12 @@ from deployments.spec.ensemble.text.command import ShellOperatorError, split_pla
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.accounts.consent import own_machines_option
-from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation, confirm_price
+from dmsweb.cli.accounts.price import (
+    accept_price_option,
+    call_with_price_confirmation,
+    confirm_price,
+    create_submitter,
+)
 from dmsweb.cli.array.follower import follow_new_array, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
@@ -47,12 +52,12 @@ from dmsweb.client.single_task import (
     resolve_env_options,
 )
 from dmsweb.client.submission import DeploymentOptions
-from dmsweb.client.task_preparation import PreparedTask, TaskInputs, prepare_task
+from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, prepare_task
 from node.machine.rules.executors import get_abilities
 
 STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
-    | {"stop_timeout", "fresh_results", "move_after", "on"}
+    | {"stop_timeout", "fresh_results", "no_resume", "move_after", "on"}
 )
 CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
 SCRIPT_OPTIONS = frozenset({"project", "additions", "extras", "groups"})
@@ -237,6 +242,12 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--results; at most 10m.",
 )
 @click.option(
+    "--no-resume",
+    is_flag=True,
+    help="Start over as a new job. By default, a job of the same script, or of the same --name, that has failed or "
+    "was stopped continues with its results.",
+)
+@click.option(
     "--fresh-results", is_flag=True, help="Start every attempt without the results of the earlier ones."
 )
 @click.option(
@@ -279,6 +290,7 @@ def run(
     deployment: str,
     files: tuple[str, ...],
     no_deps: bool,
+    no_resume: bool,
     entrypoint: str,
     ram: str | None,
     memory: str | None,
@@ -367,7 +379,8 @@ def run(
                 nonlocal yes
                 yes = confirm_price(session, ensemble, yes=yes, own=own_machines, on=on)
 
-            prepared = prepare_task(session, task, inputs, disk=disk, check_price=check_price)
+            rerun = None if array is not None or times else Rerun(not no_resume, has_predecessors=bool(after))
+            prepared = prepare_task(session, task, inputs, disk=disk, check_price=check_price, rerun=rerun)
             payload |= {"Ensemble": prepared.ensemble}
             if array is not None:
                 submitted_array = submit_array_request(session, payload, array, yes=yes)
@@ -380,9 +393,7 @@ def run(
             if times:
                 submit_schedule(session, payload | times, yes=yes)
                 return
-            accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
-            print_inherited_publications(session, accepted)
-            key = accepted["EnsembleID"]
+            key = _submit_job(session, prepared, payload, yes=yes)
         if detach:
             document = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
             session.show(document, key)
@@ -405,6 +416,7 @@ def run(
             tty=tty,
             stop_policy=stop_policy,
             logs_start=bool(script),
+            past_attempts=prepared.previous.attempts if prepared.previous else None,
         )
         code = watcher.follow_until_exit(remove)
         for hint in prepared.explain_failure(watcher.failure_output) if watcher.failure_output else ():
@@ -417,6 +429,16 @@ def run(
         session.output.print_problem(refusal.to_problem())
         code = EXIT_DMS_ERROR
     session.exit(code)
+
+
+def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any], *, yes: bool) -> str:
+    """Continue the previous job, or else deploy a new one. Return the job's id."""
+    if prepared.previous:
+        prepared.previous.continue_with(create_submitter(session, yes=yes), payload)
+        return prepared.previous.id
+    accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
+    print_inherited_publications(session, accepted)
+    return accepted["EnsembleID"]
 
 
 def _validate_option_placement(service: str, executor: str) -> None:

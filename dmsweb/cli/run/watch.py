@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from enum import Enum, auto
 from functools import partial
@@ -104,6 +104,7 @@ class RunWatcher:
         tty: bool = False,
         stop_policy: StopPolicy = StopPolicy.ALL,
         logs_start: bool = False,
+        past_attempts: Mapping[str, int] | None = None,
     ) -> None:
         self._session = session
         self._key = key
@@ -120,7 +121,9 @@ class RunWatcher:
         # The person who started the command gets every byte, also its secrets.
         exact = {} if stop_policy is StopPolicy.NONE else {"exact": True}
         queries = [{"stream": stream, **exact} for stream in STREAMS]
-        self._follower = DeploymentFollower(session, key, queries, from_first_attempt=True)
+        self._follower = DeploymentFollower(
+            session, key, queries, from_first_attempt=True, past_attempts=past_attempts
+        )
         self._follower.reads_logs = not tty
         self._snapshot: Snapshot | None = None
         self._last_log: AttemptLog | None = None

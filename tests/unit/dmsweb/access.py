@@ -82,7 +82,7 @@ V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
 D: /dms/node/deployment/start /dms/node/deployment/team /dms/node/vm/start/custom /dms/node/vm/stop
-D: /dms/node/deployment/files/git
+D: /dms/node/deployment/files/git /dms/node/deployment/files/list /dms/node/deployment/new/previous
 D: /dms/node/deployment/files/add /dms/node/deployment/files/complete /dms/node/deployment/files/missing
 D: /dms/node/deployment/secret/check /dms/node/deployment/secret/delete
 D: /dms/node/deployment/secret/list /dms/node/deployment/secret/set

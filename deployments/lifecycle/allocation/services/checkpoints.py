@@ -95,10 +95,7 @@ def discard_results(instances: QuerySet[Allocation]) -> None:
 def discard_results_for_start(instances: Iterable[Allocation], resume: bool | None = None) -> None:
     """Discard the results with which a person's start does not continue."""
     for instance in instances:
-        if not (
-            (instance.resume or instance.checkpoint)
-            and starts_empty(instance.status, instance.reason, resume)
-        ):
+        if not ((instance.resume or instance.checkpoint) and starts_empty(instance.status, resume)):
             continue
         if (saved := find_saved_results(instance)) and saved.attempt and any(saved.places):
             source = shlex.quote(

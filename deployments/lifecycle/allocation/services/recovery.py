@@ -11,7 +11,6 @@ from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules import recovery
-from deployments.lifecycle.allocation.services.checkpoints import discard_results
 from deployments.lifecycle.allocation.services.order import (
     build_unmet_condition_filter,
     evaluate_restart_conditions,
@@ -23,7 +22,7 @@ from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttem
 from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.failures import MACHINE_CAUSES, Cause
+from deployments.rules.failures import Cause
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import Desired
 from deployments.services.stop import request_deployment_failure
@@ -103,6 +102,8 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
         return True
     if not failed:
         return False
+    if row.resume and row.held_bytes:
+        return False  # another attempt would replace the container that has the only complete results
     ensemble = load_version_ensemble(deployment.version_id)
     if row.name not in ensemble.allocations:
         ensemble = load_version_ensemble(row.version_id)  # it serves until the new version is up
@@ -124,8 +125,6 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
         if decision.spent:
             _handle_exhausted_restarts(deployment, row, ensemble, cause)
         return False
-    if (row.resume or row.checkpoint) and cause not in MACHINE_CAUSES:
-        discard_results(Allocation.objects.filter(pk=row.pk))
     reason = build_end_cause(cause, detail)
     row.early_ends += has_ended_early(row, cause, now)
     schedule_next_attempt(row, reason, now, pause_s=decision.pause_s, scope=decision.scope)

@@ -42,6 +42,7 @@ from tests.support.deployments.fake_provider import (
     step_parts,
 )
 from tests.support.deployments.offline_sites import switch_off
+from tests.support.deployments.updates import change_ensemble
 from tests.support.reports import report_prepared
 from workers.tasks import streams
 
@@ -224,14 +225,14 @@ def test_start_follows_an_attempt_that_the_lender_began_before_it_heard_of_the_s
     [
         ("failed", "disk_limit", None, True),
         ("failed", "oom_killed", None, True),
-        ("failed", "exit_code", None, False),
-        ("failed", "exit_code", True, True),
+        ("failed", "exit_code", None, True),
+        ("failed", "exit_code", False, False),
         ("completed", "completed", None, False),
         ("completed", "completed", True, True),
         ("failed", "max_runtime", False, False),
     ],
 )
-def test_start_resumes_from_results_unless_the_job_finished_or_its_program_failed(
+def test_start_resumes_from_results_unless_the_job_has_finished(
     here, there, status, cause, resume, continues
 ):
     deployment = run_job(here, there)
@@ -242,6 +243,27 @@ def test_start_resumes_from_results_unless_the_job_finished_or_its_program_faile
     there.status, there.facts = "Provisioning", {"status": "pending", "attempt": 1}
     step_parts(deployment)
     assert last_request(there, deployment)["Continues"] is continues
+
+
+@pytest.mark.parametrize("lender_bids", [True, False])
+def test_new_version_of_a_failed_job_prefers_the_machine_with_its_results(here, there, lender_bids):
+    deployment = run_job(here, there)
+    there.status = "Completed"
+    report(there, deployment, status="failed", reason="exit_code")
+    step_parts(deployment)
+    offer_own_machine(here)  # it would win otherwise
+    if not lender_bids:
+        there.spoil = lambda bids: []
+
+    fixed = factories.make_allocation(
+        executor="docker", execution={"type": "docker", "image": "fixed"}, results=["out"]
+    )
+    change_ensemble(deployment, {"allocations": {"one": fixed}, "nodes": {"n": {"allocations": ["one"]}}})
+    step_parts(deployment)
+    there.status, there.facts = "Provisioning", {"status": "pending"}
+    deployment_advance(deployment.pk)
+    collect_bids(deployment)
+    assert bool(deployment.instances.get(version__number=2).node.site) is lender_bids
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ class Site:
 
 @pytest.fixture
 def site(monkeypatch: pytest.MonkeyPatch) -> Site:
-    site = Site(Mock(return_value={"EnsembleID": "ab" * 32}))
+    site = Site(Mock(return_value={"EnsembleID": "ab" * 32, "ID": ""}))
 
     def record_upload(session, upload):
         site.files = list_sent_files(upload.folder, upload.selection)
@@ -229,7 +229,7 @@ def test_job_records_its_commit_and_whether_the_files_differ(site, top):
         site.submit("train.py", "--lr", "3e-4")
         return dict(site.ensemble.metadata)
 
-    assert read_metadata() == {"name": "train.py --lr 3e-4"}
+    assert read_metadata()["name"] == "train.py --lr 3e-4" and "git_commit" not in read_metadata()
     run_git("add", ".")
     run_git("commit", "-m", "first")
     write_files(top, [".env"])
@@ -240,6 +240,22 @@ def test_job_records_its_commit_and_whether_the_files_differ(site, top):
     run_git("clean", "-fd")
     write_files(top, ["train.py"])
     assert read_metadata()["git_changes"] == "true"
+
+
+def test_arguments_and_variables_tell_jobs_apart_unless_they_have_a_name(site, top):
+    def read_query(*words):
+        site.call.reset_mock()
+        site.submit(*words)
+        (query,) = (call.args[1] for call in site.call.call_args_list if call.args[0].endswith("/previous"))
+        return query
+
+    plain = read_query("-e", "A=1", "-e", "B=2", "train.py")
+    assert (plain["Folder"], plain["Command"]) == (str(top), site.ensemble.metadata["run_command"])
+    assert read_query("--cpu", "2", "-e", "B=2", "-e", "A=1", "python", "./train.py") == plain
+    assert read_query("-e", "A=1", "-e", "B=3", "train.py") != plain
+    long_value = "x" * 80  # a derived name ends before the difference
+    assert read_query("train.py", f"{long_value}1") != read_query("train.py", f"{long_value}2")
+    assert read_query("--name", "a", "train.py", "1") == read_query("--name", "a", "train.py", "2")
 
 
 def test_python_api_submits_the_same_ensemble(site, top):

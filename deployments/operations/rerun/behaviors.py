@@ -1,0 +1,87 @@
+"""The behaviors that a client needs before it runs or starts a job again."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TypedDict
+from urllib.parse import quote
+
+from pydantic import Field
+
+from deployments.operations.rerun.selectors import find_unfinished_job
+from deployments.rules import states
+from deployments.spec.formats.entries import FILE
+from deployments.storage.files.messages import BundleRequest
+from deployments.storage.files.services import get_upload_store
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
+
+
+class PreviousJobRequest(Message):
+    """The name of a job, and the values that `run` writes into its `metadata`."""
+
+    name: str = Field(alias="Name", min_length=1)
+    folder: str = Field("", alias="Folder", description="Its `run_folder`; empty if it has none.")
+    command: str = Field("", alias="Command", description="Its `run_command`; empty: any.")
+
+
+class PreviousJobResponse(Message):
+    """`ID` is empty if there is no such job, or if the last one has finished."""
+
+    id: str = Field("", alias="ID")
+    version: int = Field(0, alias="Version", description="The number of its version.")
+    ended: bool = Field(False, alias="Ended", description="It has failed or was stopped, and can continue.")
+    stopping: bool = Field(False, alias="Stopping", description="It is about to end.")
+
+
+@behavior("/dms/node/deployment/new/previous", request=PreviousJobRequest, response=PreviousJobResponse)
+def deployment_previous(call: Call, request: PreviousJobRequest) -> PreviousJobResponse:
+    """Return the caller's unfinished job that the same `run` has made. A new version continues it."""
+    job = find_unfinished_job(call.invoker, request.name, request.folder, request.command)
+    if job is None:
+        return PreviousJobResponse()
+    is_terminal = job.status in states.TERMINAL
+    return PreviousJobResponse(
+        id=job.pk,
+        version=job.version.number,
+        ended=is_terminal and not job.paused,
+        stopping=job.stopping and not is_terminal,
+    )
+
+
+class UploadedFile(TypedDict):
+    """A file of an upload. `path` is percent-encoded, and `modified` has seconds since 1970."""
+
+    path: str
+    size: int
+    modified: str
+    chunks: list[str]
+
+
+class UploadedFilesRequest(BundleRequest):
+    """An upload of the caller, and a page of its files."""
+
+    limit: int = Field(1000, alias="Limit", ge=1, le=5000)
+    offset: int = Field(0, alias="Offset", ge=0, le=2**31)
+
+
+class UploadedFilesResponse(Message):
+    """The last page has fewer files than `Limit`."""
+
+    files: list[Shaped[UploadedFile]] = Field(alias="Files")
+
+
+@behavior("/dms/node/deployment/files/list", request=UploadedFilesRequest, response=UploadedFilesResponse)
+def files_list(call: Call, request: UploadedFilesRequest) -> UploadedFilesResponse:
+    """List the files of one of the caller's uploads."""
+    entries = get_upload_store(call.invoker).read_entries(request.bundle)
+    files = (entry for entry in entries if entry.type == FILE)
+    return UploadedFilesResponse(
+        files=[
+            UploadedFile(
+                path=quote(entry.path), size=entry.size, modified=entry.modified, chunks=list(entry.chunks)
+            )
+            for entry in islice(files, request.offset, request.offset + request.limit)
+        ]
+    )

@@ -1,0 +1,1 @@
+"""Runs a command again whose last job has not finished."""

@@ -1,0 +1,120 @@
+"""Decides whether `run` makes a new job or continues the last one, and submits the ensemble accordingly."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.rules.overrides import Setting
+from deployments.spec.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
+from dmsweb.client import answers
+from dmsweb.client.instances import build_log_path, fetch_instances
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import SiteSession
+from dmsweb.client.single_task import SingleTask
+from dmsweb.client.submission import Submitter
+from dmsweb.client.waiting import watch_site
+
+# The members of a request for a new deployment that a request for a new version has, too.
+VERSION_MEMBERS: Final = ("Ensemble", "DeadlineSeconds", "MaxRuntimeSeconds", "Machines", "On", "Queue")
+
+
+@dataclass(frozen=True, slots=True)
+class RunIdentity:
+    """The values that make two runs the same job. With a name that the person has chosen, the command may differ."""
+
+    name: str
+    is_name_chosen: bool
+    folder: str
+    command: str
+
+    @classmethod
+    def derive(
+        cls, task: SingleTask, folder: Path | str | None, secrets: Collection[str], *, is_name_chosen: bool
+    ) -> RunIdentity:
+        """Return the identity of a task. The values of its secrets do not count: a token may have been renewed."""
+        words = [list(task.command), task.workdir, sorted(task.environment), sorted(secrets)]
+        return cls(
+            task.name,
+            is_name_chosen,
+            quote(os.fsencode(folder.resolve())) if isinstance(folder, Path) else "",
+            "sha256:" + hashlib.sha256(json.dumps(words).encode()).hexdigest()[:32],
+        )
+
+    def build_metadata(self) -> dict[str, str]:
+        """Return the `metadata` by which the next run finds the job."""
+        return {RUN_COMMAND: self.command} | ({RUN_FOLDER: self.folder} if self.folder else {})
+
+
+@dataclass(frozen=True, slots=True)
+class PreviousJob:
+    """A job that has failed or was stopped. `attempts` has the last attempt of each instance, by its log's address."""
+
+    id: str
+    name: str
+    version: int
+    attempts: Mapping[str, int]
+
+    def continue_with(self, submitter: Submitter, request: Mapping[str, Any]) -> None:
+        """Make the ensemble of a request for a new deployment the job's next version, and say so."""
+        session, short_id = submitter.session, self.id[:8]
+        update = {name: request[name] for name in VERSION_MEMBERS if name in request}
+        # A command has all its options, unlike a file.
+        update |= {"EnsembleID": self.id, "BaseVersion": self.version, "Reset": list(Setting)}
+        try:
+            submitter.call("/dms/node/deployment/update", update)
+        except Refusal:
+            session.output.log(f"{self.name} ({short_id}) could not continue; --no-resume starts over")
+            raise
+        if "Team" in request:
+            session.call("/dms/node/deployment/team", {"ID": self.id, "Team": request["Team"]})
+        session.output.log(
+            f"continuing {self.name} ({short_id}) with the results that it has; --no-resume starts over"
+        )
+
+
+def find_job_to_continue(session: SiteSession, identity: RunIdentity, *, resume: bool) -> PreviousJob | None:
+    """Return the job that this run continues, or None if it makes a new one. Raises Refusal if that job runs."""
+    fetch = partial(_fetch_previous_job, session, identity)
+    job = fetch()
+    if job and job["Stopping"]:
+        session.output.log(f"waiting until {identity.name} has stopped")
+        updates = watch_site(session, f"deployment.{job['ID']}", fetch)
+        job = next(update for update in updates if not (update and update["Stopping"]))
+    if job is None:
+        return None
+    short_id = job["ID"][:8]
+    if not job["Ended"]:
+        raise Refusal(
+            "job_running",
+            f"{identity.name} ({short_id}) has not ended, so nothing was started",
+            status=409,
+            hint=f"to attach: {DMS} deployments wait {short_id} --attach; "
+            f"to continue it with today's code: {DMS} stop {short_id}, and run this again; "
+            "to start a second one: give it another --name",
+        )
+    if not resume:
+        session.output.log(f"starting over; the job {short_id} keeps the earlier results")
+        return None
+    instances = fetch_instances(session, job["ID"], replaced=True)
+    attempts = {build_log_path(instance): instance["attempt"] for instance in instances}
+    return PreviousJob(job["ID"], identity.name, job["Version"], attempts)
+
+
+def _fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse | None:
+    command = "" if identity.is_name_chosen else identity.command
+    request = {"Name": identity.name, "Folder": identity.folder, "Command": command}
+    # A site of release 0.6 does not have it. Whoever may not ask may not deploy either, and is refused next.
+    with suppress_missing_or_forbidden():
+        job = session.call("/dms/node/deployment/new/previous", request)
+        return job if job["ID"] else None
+    return None
