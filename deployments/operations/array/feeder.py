@@ -23,12 +23,12 @@ from capabilities.rules.snapshot import cache_reads
 from capabilities.rules.statements import PlainText, Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.access.sharing.teams import require_owner_permission
-from deployments.lifecycle.allocation.services.checkpoints import find_last_copy
+from deployments.lifecycle.allocation.services.checkpoints import list_continuable_versions
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.operations.array.rules.progress import format_task_counts
 from deployments.operations.array.rules.tasks import build_task_ensemble, format_task_name
-from deployments.operations.array.rules.tries import PLACEMENT_CAUSES, count_free_task_slots
+from deployments.operations.array.rules.tries import count_free_task_slots
 from deployments.operations.array.services import (
     WATCH_STEP,
     broadcast_array_change,
@@ -42,6 +42,7 @@ from deployments.rules import states
 from deployments.rules.events import RECHECK_S
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
+from deployments.selectors import NEVER_RAN
 from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.statements.arrays import ArrayStalled
@@ -249,20 +250,26 @@ def _submit_task(array: Array, task: ArrayTask, submitted: SubmittedFile) -> Dep
         series=array.series,
         wake_engine=False,
     )
-    if task.losses and task.deployment_id and (digests := _map_last_checkpoints(task.deployment_id)):
+    if task.tries and (digests := _map_last_checkpoints(deployment)):
         deployment.first_checkpoints = digests
         deployment.save(update_fields=["first_checkpoints"])
     return deployment
 
 
-def _map_last_checkpoints(deployment_id: str) -> dict[str, str]:
-    """Return the newest results that this site has of each allocation of a try, unless that has failed by itself."""
-    failed = Q(status=Allocation.Status.FAILED) & ~Q(reason__in=PLACEMENT_CAUSES)
-    instances = Allocation.objects.filter(deployment=deployment_id, current=True, resume__isnull=False)
+def _map_last_checkpoints(new_try: Deployment) -> dict[str, str]:
+    """Return the newest complete results that this site has of each unfinished allocation of the try before."""
+    # By its name, because a try in between that found no machine is deleted, and the task then has no link.
+    tries = Deployment.objects.filter(series=new_try.series, name=new_try.name).exclude(pk=new_try.pk)
+    last_try = tries.exclude(NEVER_RAN).order_by("-created_at").values_list("pk", flat=True).first()
     digests = {}
-    for instance in instances.exclude(failed).defer("spec"):
-        copy = find_last_copy(instance)
-        if digest := copy.digest if copy else instance.checkpoint:
+    for instance in (
+        Allocation.objects.filter(deployment=last_try, current=True).exclude(resume=None).defer("spec")
+    ):
+        versions = list_continuable_versions(instance).exclude(digest="")
+        newest = next((version for version in versions if not version.record.losses), None)
+        if newest and newest.is_final and instance.status == Allocation.Status.COMPLETED:
+            continue
+        if digest := newest.digest if newest else instance.checkpoint:
             digests[instance.name] = digest
     return digests
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from deployments.engine.advance import advance_deployments, deployment_advance
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Array, ArrayTask, Deployment, ResultsVersion
 from deployments.operations.array import feeder
-from deployments.operations.array.services import prune_old_arrays
+from deployments.operations.array.services import prune_old_arrays, retry_array
 from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.pages.listing import load_deployment_listing
 from deployments.placement.quota.services import set_quota
@@ -190,25 +191,29 @@ def test_later_tasks_and_tries_keep_the_package_versions_of_the_first(site):
     assert [array.task(index).deployment.allocations.get().pins for index in (0, 1)] == [pins, newer]
 
 
-@pytest.mark.parametrize(("is_lost", "checkpoint"), [(True, "c" * 64), (False, None)])
-def test_next_try_gets_the_last_copy_of_the_results_only_after_a_lost_machine(site, is_lost, checkpoint):
+@pytest.mark.parametrize("end", ["lost machine", "failure", "failure, then a retry by hand"])
+def test_next_try_continues_with_the_newest_results(site, end):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
     job = factories.make_allocation(
         executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
     )
-    array = batch(site, "0", Ensemble=factories.make_ensemble({"main": job}), Retries=1)
-    ResultsVersion.objects.create(
-        allocation=Allocation.objects.get(), attempt=1, digest="c" * 64, size_bytes=1
+    array = batch(site, "0", Ensemble=factories.make_ensemble({"main": job}), Retries=int(end == "failure"))
+    add_version = partial(
+        ResultsVersion.objects.create, allocation=Allocation.objects.get(), attempt=1, size_bytes=1
     )
-    if is_lost:
+    newest = add_version(digest="c" * 64)
+    if end == "lost machine":
         Node.objects.update(lost_at=timezone.now() - timedelta(minutes=1))
         array.feed()
         Node.objects.update(lost_at=None)
     else:
         array.end(0, 1)
+        newest = add_version(digest="d" * 64, is_final=True)
         array.feed()
+    if end.endswith("by hand"):
+        retry_array(Array.objects.get(), by=Array.objects.get().owner, agreed=False)
     array.turn(later_s=3600)
-    assert (array.task(0).tries, array.task(0).deployment.allocations.get().checkpoint) == (2, checkpoint)
+    assert (array.task(0).tries, array.task(0).deployment.allocations.get().checkpoint) == (2, newest.digest)
 
 
 def test_cancel_stops_what_runs_and_starts_nothing_more(site: People) -> None:
