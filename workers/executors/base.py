@@ -64,7 +64,7 @@ class ExecutorError(Exception):
 
 
 class EngineFaultError(ExecutorError):
-    """The container engine has answered with an error, and nothing shows that the workload is at fault."""
+    """The container engine or the sandbox has failed, and nothing shows that the workload is at fault."""
 
     def with_detail(self, detail: str) -> EngineFaultError:
         """Return the same fault in other words."""

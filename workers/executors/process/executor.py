@@ -27,6 +27,7 @@ from workers.executors import syscalls
 from workers.executors.base import (
     Availability,
     Cause,
+    EngineFaultError,
     Execution,
     ExecutionState,
     ExecutionStats,
@@ -172,7 +173,7 @@ class ProcessExecutor(BaseExecutor):
                 cgroups.remove_cgroups(group.folders)
         if not folder.status:
             detail = f"the sandbox's supervisor did not start: {started.stderr}"
-            raise ExecutorError(Cause.START_FAILED, detail)
+            raise EngineFaultError(Cause.START_FAILED, detail)
 
     def inspect(self, execution_id: str) -> Execution:
         """Return what is known about the execution. If its shim has died, end the sandbox first."""
