@@ -31,6 +31,7 @@ from deployments.models import (
     ExecSession,
     Hook,
     HookCall,
+    JobShell,
     LendingPause,
     OwnMachinesRule,
     QueueGroup,
@@ -246,6 +247,15 @@ class SshLoginAdmin(ReadOnlyAdmin):
     list_display = ["allocation", "owner", "user", "revoked"]
     list_select_related = ["allocation", "owner"]
     search_fields = ["allocation__id", "owner__name"]
+
+
+@admin.register(JobShell)
+class JobShellAdmin(ReadOnlyAdmin):
+    """Shells in ended jobs, which cannot start meanwhile."""
+
+    list_display = ["job", "deployment", "is_storing"]
+    list_select_related = ["job", "deployment"]
+    search_fields = ["job__id"]
 
 
 @admin.register(WebAddress)

@@ -156,6 +156,11 @@ RULES: list[RetentionRule] = [
         why="one for each person, token and user, while the attempt runs",
         parent="deployments.Allocation",
     ),
+    CascadeRule(
+        model="deployments.JobShell",
+        why="at most one for each ended job, until the job has the results of its shell",
+        parent="deployments.Deployment",
+    ),
     KeepForeverRule(
         model="deployments.WebAddress",
         why="one for each opened port; its host name is never given to another person, because browsers "

@@ -576,6 +576,9 @@ class Numbers(BidNumbers):
     files_window_bytes: int = 2 * (1 << 20)  # the same for work on files
     exec_input_stall_s: float = 30.0
     exec_command_max_bytes: int = 65_536
+    job_shell_left_s: float = 60.0  # the shell of an ended job lasts so long after its last terminal
+    job_shell_idle_s: float = 900.0  # and so long without input while a terminal is open
+    job_shell_max_s: float = 14_400.0
     ssh_shared_idle_s: float = 120.0  # on the person's computer; 0 turns shared connections off
     ssh_shared_check_s: float = 10.0  # between two checks of a shared connection's login and deployment
 

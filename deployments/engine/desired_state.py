@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 
 from django.db import transaction
-from django.db.models import F, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -37,6 +37,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.series import require_not_array_task
+from deployments.services.shells import require_closed_shells
 from deployments.services.sleep import mark_awake
 from deployments.services.succession import (
     had_successor,
@@ -253,6 +254,7 @@ def start_ended_deployment(
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
         _require_startable(deployment)
+        require_closed_shells(Q(job__deployment=deployment))
         if queue:
             require_queue_capacity(deployment.orchestrator, deployment.owner)
         owner, ensemble = deployment.owner, load_version_ensemble(deployment.version_id)
@@ -405,6 +407,11 @@ def _require_startable(deployment: Deployment) -> None:
         deployment, f"{DMS} deployments array retry runs its failed and cancelled tasks again"
     )
     require_orchestrator(deployment, "start")
+    if deployment.is_shell:
+        hint = f"{DMS} ssh {deployment.metadata[states.SHELL_OF][:8]} opens a new one"
+        raise Refusal(
+            "shell_not_startable", f"{deployment.name} is the shell of a job", status=409, hint=hint
+        )
     if deployment.status not in states.TERMINAL or deployment.delete_wanted:
         raise Refusal(
             "deployment_not_ended",

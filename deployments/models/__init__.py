@@ -35,6 +35,7 @@ from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part
 from deployments.models.sharing import Sharing
+from deployments.models.shell import JobShell
 from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
 from deployments.models.storage.results_version import ResultsVersion
 from deployments.models.storage.secret import AllocationSecrets, Secret
@@ -82,6 +83,7 @@ __all__ = [
     "Hook",
     "HookCall",
     "Job",
+    "JobShell",
     "LendingPause",
     "OwnMachinesRule",
     "Part",

@@ -524,6 +524,11 @@ class Deployment(StatedReason, Recorded):
         return self.instances.filter(current=True)
 
     @property
+    def is_shell(self) -> bool:
+        """Whether it is the shell of an ended job. Anybody can write this mark, so only `JobShell` names the job."""
+        return states.SHELL_OF in self.metadata
+
+    @property
     def is_array_task(self) -> bool:
         """Whether the deployment is one attempt at a task of an array."""
         return self.series.startswith(ARRAY_SERIES_PREFIX)

@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType
+from typing import Final
+
+# The key in the metadata of a job's shell whose value is the id of the job.
+SHELL_OF: Final = "shell_of"
 
 
 class Status(StrEnum):

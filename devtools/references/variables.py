@@ -260,6 +260,12 @@ GROUPS: dict[str, list[Variable]] = {
             "The maximum time for which a backup may [pause a service](volume-backups.md#database-backups).",
         ),
         V("DMS_EXEC_IDLE_S", "An idle [terminal](ssh.md) ends after this time."),
+        V(
+            "DMS_JOB_SHELL_LEFT_S",
+            "The [shell of an ended job](jobs.md#open-a-shell-after-a-crash) lasts this long after its last terminal.",
+        ),
+        V("DMS_JOB_SHELL_IDLE_S", "With an open terminal, it ends after this time without input."),
+        V("DMS_JOB_SHELL_MAX_S", "It never runs longer than this."),
     ],
     "Limits": [
         V("DMS_FILES_MAX_BYTES", "The size of one [uploaded](files.md#upload-a-folder) file or folder."),

@@ -75,6 +75,15 @@ def test_failures_say_what_to_do(site: Site, project: Path) -> None:
     assert (task["reason"], task["started_at"], task["exit_code"]) == ("install_failed", None, None)
 
 
+def test_shell_in_a_failed_script_has_its_code_and_packages(site: Site, project: Path) -> None:
+    write_files(project, {"crash.py": "raise SystemExit(3)"})
+    assert site.cli("run", "--name", "crash", "crash.py", check=False).returncode == 3
+
+    program = "import alpha; print(alpha.VERSION, open('crash.py').read())"
+    assert site.cli("exec", "crash", "--", "python", "-c", program).stdout == "1.0 raise SystemExit(3)\n"
+    site.cli("stop", "crash-shell")
+
+
 def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> None:
     with Client(site.url, site.token) as client:
         first = client.run("train.py", ["first"], results="out")

@@ -17,11 +17,17 @@ from deployments.operations.hook.calls import APPLY_TASK
 from deployments.operations.hook.redeploy import list_due_hooks, process_hook_calls
 from deployments.operations.scaling.services import autoscale_deployment
 from deployments.operations.schedule.clock import advance_schedule, wake_due_schedules
+from deployments.operations.shell.closing import (
+    close_shell_for_start,
+    close_shell_if_unused,
+    list_unsettled_shells,
+)
 from deployments.operations.sleep.selectors import load_instance_activities
 from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
 from deployments.rules.states import ArrayState, Desired
 from deployments.selectors import build_launched_filter
 from deployments.services.series import FEED_TASK
+from deployments.services.shells import CLOSE_SHELL
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK_QUEUE
@@ -120,7 +126,7 @@ def schedule_step(schedule_id: str) -> None:
 @shared_task
 @run_exclusively
 def demand() -> None:
-    """Let copies follow their load, and put idle deployments to sleep. Those that sleep cost no query."""
+    """Let copies follow their load, put idle deployments to sleep, and end unused shells. Sleepers cost no query."""
     now = timezone.now()
     awake = list(Deployment.objects.filter(build_launched_filter(), on_demand=True, desired=Desired.RUN))
     activities = load_instance_activities(awake, now)
@@ -130,3 +136,13 @@ def demand() -> None:
     for deployment in awake:
         with log_and_suppress("scaling", deployment.pk):
             autoscale_deployment(deployment, activities, now)
+    for shell in list_unsettled_shells():
+        with log_and_suppress("closing the shell", str(shell.deployment_id)):
+            close_shell_if_unused(shell, now)
+
+
+@shared_task(name=CLOSE_SHELL)
+@run_exclusively
+def close_shell(shell_id: int) -> None:
+    """Close the shell of a job that is to start."""
+    close_shell_for_start(shell_id)

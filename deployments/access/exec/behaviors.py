@@ -10,7 +10,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize
+from capabilities.services import authorize, get_scoped_deployment_id
 from deployments.access import worker_interfaces
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.exec.services import EXEC, create_exec_session
@@ -19,9 +19,11 @@ from deployments.access.open.rules import HOST_PATTERN
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.lifecycle.nodes.selectors import require_online_machine
 from deployments.models import Allocation
+from deployments.operations.run.rules import RUN
+from deployments.operations.shell.opening import is_open_to_shell, open_job_shell
 from deployments.operations.sleep.services import wake_and_require_running
 from deployments.rules import states
-from deployments.rules.browsing import CHANGING, READING
+from deployments.rules.browsing import CHANGING, FOR_SSH, READING
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, get_allocation
 from deployments.storage.results.copies import find_offline_results
@@ -63,7 +65,10 @@ class ExecResponse(Message):
     share=Level.USE,
 )
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
-    """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
+    """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal.
+
+    For a failed or stopped job, a container with its files is started. Until that runs, the answer is `waking`.
+    """
     command = request.run()
     allocation = get_allocation(
         call.invoker,
@@ -78,6 +83,10 @@ def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
         command = replace(command, argv=(command.argv[0], f"{NUMBERS.results_settle_s * 1000:.0f}"))
     if command.files in READING and find_offline_results(allocation):
         return _create_ticket(call, allocation, command, "/ws/exec/")
+    if not command.attach and command.files in ("", *FOR_SSH) and is_open_to_shell(allocation):
+        response = issue_exec_ticket(call, _open_shell(call, allocation), command, "/ws/exec/")
+        # A client that remembers the id must get the next shell, and later the running job.
+        return response.model_copy(update={"allocation_id": allocation.public_id})
     if allocation.current:
         _require_reachable(call, allocation)
     return issue_exec_ticket(call, allocation, command, "/ws/exec/")
@@ -110,6 +119,8 @@ def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
     """Connect to a TCP port from inside a container's network, as `ssh -L` does. The response is that of `open`."""
     allocation = get_allocation(call.invoker, request.ensemble_id, request.allocation_name, call.path)
     _require_login(call)
+    if is_open_to_shell(allocation):
+        allocation = _open_shell(call, allocation)
     _require_reachable(call, allocation)
     return issue_port_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
 
@@ -154,6 +165,26 @@ def reveal_secret(call: Call, request: SecretRevealRequest) -> SecretRevealRespo
         token_chain=decision.token_keys,
     )
     return SecretRevealResponse(secret=value)
+
+
+def _open_shell(call: Call, job: Allocation) -> Allocation:
+    """Return the instance of a job's shell. That is a one-off, so it needs the same rights."""
+    deployment = job.deployment
+    if deployment.owner_id != call.invoker.pk:
+        raise Refusal(
+            "allocation_not_running",
+            f"{job.name} is {job.standing}, and only {deployment.owner} may open a shell in it then",
+            status=409,
+            hint=f"{DMS} deployments cp fetches its results",
+        )
+    decision = authorize(call.invoker, RUN)
+    if not decision.allowed:
+        raise build_unauthorized_refusal(str(call.invoker), RUN, decision.why)
+    if get_scoped_deployment_id(call.invoker):
+        raise build_unauthorized_refusal(
+            str(call.invoker), RUN, "this API token is limited to one deployment"
+        )
+    return open_job_shell(job, call.now)
 
 
 def _require_reachable(call: Call, allocation: Allocation) -> None:

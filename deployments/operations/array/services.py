@@ -33,6 +33,7 @@ from deployments.rules import states
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import wake_array
+from deployments.services.shells import require_closed_shells
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
@@ -199,6 +200,7 @@ def retry_array(
     if array.stopping and not array.ended:
         detail = f"{array.name} is being cancelled"
         raise Refusal("array_not_ended", detail, status=409, hint="try again when its tasks have stopped")
+    require_closed_shells(Q(job__deployment__series=array.series))
     rest = array.tasks.filter(state__in=(TaskState.FAILED, TaskState.CANCELLED))
     retried = rest.update(state=TaskState.WAITING, failures=0, losses=0, next_at=None, ended_at=None)
     if not retried and resized is None:

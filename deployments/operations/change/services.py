@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from django.db import transaction
+from django.db.models import Q
 
 from capabilities.models import Identity
 from capabilities.rules.full_disk import require_free_disk
@@ -45,6 +46,7 @@ from deployments.placement.quota.services import load_deployment_demand
 from deployments.rules import states
 from deployments.rules.overrides import Overrides
 from deployments.rules.references import NameOwners
+from deployments.services.shells import require_closed_shells
 from deployments.spec.ensemble import EnsembleParseResult
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.replica_expansion import adopt_running_names
@@ -178,6 +180,8 @@ def apply_version_change(
     author, ensemble = change.author, change.ensemble
     with transaction.atomic():
         deployment = lock_existing_deployment(change.deployment)
+        # Before the admission, because a shell uses the quota that its job needs.
+        require_closed_shells(Q(job__deployment=deployment))
         if deployment.version_id != change.deployment.version_id:
             raise _build_conflict_refusal(deployment, change.deployment.version.number)
         if change.name_owners.document() != change.deployment.name_owners:

@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.messages import MACHINES_HELP
 from deployments.models import Deployment
-from deployments.operations.run.rules import OneOffCommand
+from deployments.operations.run.rules import RUN, OneOffCommand
 from deployments.operations.run.services import build_one_off_submission, inherit_machine_choice
 from deployments.operations.sleep.services import wake_and_require_running
 from deployments.placement.consent.rules import Machines
@@ -64,7 +64,7 @@ class RunResponse(Message):
 
 
 @behavior(
-    "/dms/node/deployment/run",
+    RUN,
     request=RunRequest,
     response=RunResponse,
     changes=True,
@@ -113,7 +113,7 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     return RunResponse(ensemble_id=created.pk)
 
 
-@recovers("/dms/node/deployment/run")
+@recovers(RUN)
 def _recover_deployment_run(request: RunRequest, work_id: str) -> RunResponse:
     return RunResponse(ensemble_id=work_id)
 

@@ -12,6 +12,7 @@ from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ense
 from deployments.spec.ensemble.secrets import override_variables
 from deployments.spec.ensemble.workload.model import Workload
 
+RUN: Final = "/dms/node/deployment/run"
 # The key in the metadata of a one-off whose value is the id of the other deployment.
 RUN_OF: Final = "run_of"
 _NAME_LENGTH: Final = 59

@@ -34,6 +34,7 @@ from deployments.monitoring.results.job_results import JobResults
 from deployments.monitoring.use.selectors import load_job_use
 from deployments.operations.hook.behaviors import build_hook_info
 from deployments.operations.hook.selectors import may_have_hook
+from deployments.operations.shell.opening import is_open_to_shell
 from deployments.pages.allowances import has_allowance_reason, list_grantable_allowances
 from deployments.pages.pipeline import load_pipeline
 from deployments.pages.tabs.addresses import INFO
@@ -183,7 +184,9 @@ def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
     head = load_deployment_header(request, pk, "terminal", EXEC)
     if rows := head.page.reachable:
         return redirect(head.addresses.reverse_route("terminal", rows[0].name))
-    return show_tab(head, "no_terminal")
+    is_own = head.deployment.owner_id == head.identity.pk
+    jobs = [row for row in head.deployment.allocations.all() if is_own and is_open_to_shell(row)]
+    return show_tab(head, "no_terminal", ended_job=jobs[0] if jobs else None)
 
 
 @require_safe

@@ -21,7 +21,7 @@ from deployments.lifecycle.version.selectors import (
     load_version_allocations,
     load_version_ensemble,
 )
-from deployments.models import LOCK_ORDER, Allocation, ArrayTask, Contract, Deployment
+from deployments.models import LOCK_ORDER, Allocation, ArrayTask, Contract, Deployment, JobShell
 from deployments.placement.bids.rules.request import (
     list_static_ports,
     sum_node_resources,
@@ -118,6 +118,10 @@ def commit_placement(
                 _plan_resume(deployment, row)
             if spec.workload.python and deployment.is_array_task:
                 row.pins = _find_array_pins(deployment, name)
+            elif spec.workload.python and deployment.is_shell:
+                row.pins = (
+                    JobShell.objects.filter(deployment=deployment).values_list("job__pins", flat=True).first()
+                )
             if name in priced:
                 row.contract, row.tariff = priced[name][0], priced[name][1].document()
             if grant:

@@ -39,6 +39,7 @@ class ExecCommand(PassthroughCommand):
 @cli_command(
     "exec",
     help=f"Run a command inside a running allocation: {DMS} exec web ls /. Without a command, start a shell. "
+    "A failed or stopped job opens with its code, packages and results. "
     "If the second word is the name of an allocation, it selects that allocation; "
     "write -- before the command to avoid this.",
     cls=ExecCommand,

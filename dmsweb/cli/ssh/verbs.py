@@ -38,6 +38,7 @@ class SshCliCommand(PassthroughCommand):
 @cli_command(
     "ssh",
     help="Log in to a running service with OpenSSH, or run a command there. The image needs only a shell. "
+    "A failed or stopped job opens with its code, packages and results. "
     "For scp and editors, see `deployments ssh-config`.",
     cls=SshCliCommand,
 )

@@ -96,6 +96,8 @@ def compute_budget_share_s(part: Part, now: datetime) -> float | None:
     """
     if part.offline_limit_s is None:
         return None  # its site would not understand
+    if part.deployment.is_shell:
+        return 0.0  # nobody can reach it without this site
     same_holder = Q(owner=OuterRef("identity")) | Q(team=OuterRef("team"))
     running = Charge.objects.filter(same_holder, subject=part.deployment_id, site=part.site, end=OPEN)
     budgets = Budget.objects.filter(Exists(running.filter(currency=OuterRef("currency"))))

@@ -70,6 +70,7 @@ NOT_RECORDED = {
         "deploymentevent",
         "execsession",
         "sshlogin",
+        "jobshell",
         "hookcall",
         "job",
         "part",

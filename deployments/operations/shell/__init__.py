@@ -1,0 +1,1 @@
+"""Shells in failed and stopped jobs."""
