@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
 from django.db import connection
+from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_event_columns
@@ -32,6 +35,7 @@ from workers.storage.site.chunks import list_guest_folders
 from workers.storage.site.objects import reconcile_stored_objects
 from workers.streams.log.files import MISSING
 from workers.streams.log.storage import get_attempt_folder
+from workers.streams.node import is_sibling_node
 
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
 NO_DATASET: Final = f"its files were {NOT_IN_BACKUP}: publish it again with {DMS} volumes publish"
@@ -169,8 +173,12 @@ def _mark_results(homes: Sequence[Path]) -> None:
         )
         if is_here or not any(version.places) or measure_archives(allocation):
             continue
-        if not version.is_final:
-            version.delete()
+        ended_at = allocation.end_known_at or timezone.now()
+        may_come_again = timezone.now() - ended_at < timedelta(seconds=NUMBERS.results_late_s)
+        if not version.is_final or (may_come_again and allocation.node.site):
+            version.delete()  # without its row, a final version is fetched from the other site again
+            continue
+        if may_come_again and is_sibling_node(allocation.node):
             continue
         left = AttemptResults(omissions=(Omission(f"they were {NOT_IN_BACKUP}"),), attempt=version.attempt)
         version.digest, version.size_bytes, version.places = "", 0, []

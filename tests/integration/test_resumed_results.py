@@ -19,7 +19,7 @@ from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
-from tests.support import runner
+from tests.support import archives, runner
 from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
@@ -184,6 +184,26 @@ def test_changes_are_kept_and_corrected_uploads_replace_them(node):
         "job",
         "weights",
     ]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"results": ["out"], "keep_changes": "/work"}, {"results": [], "keep_changes": "/work"}),
+        ({"results": ["."]}, {"results": ["/work/"]}),
+    ],
+)
+def test_results_are_restored_by_their_place_under_the_new_code(node, before, after):
+    script = "cat code out/model best 2>/dev/null; echo weights > out/model; ln -f out/model best; exit 1"
+    owner = factories.make_owner()
+    deployment = factories.submit_ensemble(
+        node, owner, build_job(owner, script, files=["code=old "], **before)
+    )
+    run_attempt(deployment)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(archives, "TIME", archives.TIME + 1)
+        fixed = build_job(owner, script, files=["code=new "], **after)
+    assert read_output(apply(deployment, fixed, resume=True)).split() == ["new", "weights", "weights"]
 
 
 def test_restored_checkpoints_keep_their_order_by_change_time(node):

@@ -35,6 +35,7 @@ from node.wake import NETWORK_QUEUE, enqueue_now
 from workers.remote.logs import is_log_pending
 from workers.remote.results_transfer import ResultsTransfer
 from workers.runtime.task_locks import run_exclusively
+from workers.storage.files.store import MissingChunkError
 from workers.storage.results.conversion import CONVERT_ARCHIVES, measure_archives
 from workers.storage.results.finding import (
     find_attempt_results,
@@ -136,6 +137,8 @@ def _fetch_version(allocation: Allocation, left: AttemptResults, digest: str) ->
     transfer = ResultsTransfer(allocation, digest, require_space=partial(require_copy_space, limits=()))
     try:
         paths, size = transfer.run(len(left.places))
+    except MissingChunkError:
+        raise  # this node has lost a chunk, and the other one still has it
     except InvalidBundleError as error:
         omissions = [Omission(f"they came damaged: {error.detail}")]
     except Refusal as refusal:

@@ -35,6 +35,7 @@ from workers.executors.commands import CommandTimeoutError
 from workers.runner.request import get_allocation_executor
 from workers.storage.cache.maintenance import maintain_caches
 from workers.storage.cache.services import get_overfull_marker
+from workers.storage.results.changes import load_uploaded_entries
 from workers.storage.results.snapshot_folders import reclaim_snapshot_space
 from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
 from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit, warn_near_results_limit
@@ -163,7 +164,7 @@ def measure_results(allocation: Allocation) -> int | None:
 
     Only root can read a container's files from outside, and the engine reports no sizes of folders.
     """
-    argv = ["du", "-skcH", "--", *allocation.parsed_spec.results]
+    argv = ["du", "-skcxH", "--", *allocation.parsed_spec.results]
     try:
         _, output = get_allocation_executor(allocation).run_inside(
             allocation.execution_id, argv, timeout_s=NUMBERS.results_measure_s, max_bytes=DU_OUTPUT_MAX_BYTES
@@ -172,7 +173,11 @@ def measure_results(allocation: Allocation) -> int | None:
         return None
     # A path that does not exist yet gives an error, which may come before or after the total.
     total = _DU_TOTAL.search(output)
-    return int(total[1]) << 10 if total else None
+    if total is None:
+        return None
+    # In the folder of `keep_changes`, `du` also counts the upload, which is mostly unchanged.
+    uploaded = load_uploaded_entries(allocation, allocation.parsed_spec.keep_changes)
+    return max(0, (int(total[1]) << 10) - sum(entry.size for entry in uploaded.values()))
 
 
 def _end_job(allocation: Allocation, cause: Cause, detail: str, *, can_save: bool) -> None:

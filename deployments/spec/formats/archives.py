@@ -6,7 +6,6 @@ A workload or another site has made them, and people unpack them with any progra
 from __future__ import annotations
 
 import io
-import math
 import os
 import re
 import tarfile
@@ -21,8 +20,10 @@ from deployments.spec.formats.entries import (
     LINK,
     MODE_MAX,
     NS,
+    TIME,
     BundleEntry,
     format_mtime,
+    parse_mtime_ns,
     quote_file_name,
 )
 
@@ -43,7 +44,7 @@ PLAIN: Final = re.compile(
 NAME, MODE, CHECKSUM, KIND, PREFIX = (
     slice(*ends) for ends in ((0, 100), (100, 108), (148, 156), (156, 157), (345, 500))
 )
-UID, GID, TIME = slice(108, 116), slice(116, 124), slice(136, 148)
+UID, GID, MTIME = slice(108, 116), slice(116, 124), slice(136, 148)
 # Returns the new name of an entry; an empty one leaves it out. The name of a folder ends with a slash.
 Rename = Callable[[bytes], bytes]
 
@@ -146,13 +147,15 @@ class TarEntry:
         """Return it as an entry of this path and type, still without chunks."""
         if kind != LINK and PLAIN.fullmatch(self.head):
             mode, uid, gid, seconds = (
-                int(self.head[field].rstrip(b"\0"), 8) for field in (MODE, UID, GID, TIME)
+                int(self.head[field].rstrip(b"\0"), 8) for field in (MODE, UID, GID, MTIME)
             )
             modified_ns, to = seconds * NS, b""
         else:
             info = _parse_tar_info(self.head)
             mode, uid, gid, to = info.mode, info.uid, info.gid, os.fsencode(info.linkname)
-            modified_ns = round(info.mtime * 1e6) * 1_000 if math.isfinite(info.mtime) else 0
+            # The number that `tarfile` makes of a fraction is rounded.
+            exact_time = TIME.fullmatch(info.pax_headers.get("mtime", "") or str(info.mtime))
+            modified_ns = parse_mtime_ns(exact_time[0]) if exact_time else 0
         return BundleEntry(
             path,
             kind,

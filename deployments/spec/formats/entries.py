@@ -9,8 +9,8 @@ Small files share a chunk: `in` has its name, and where the file begins in it. N
 is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
 seconds since 1970, such as "1700000000.25", and its `owner` is [uid, gid].
 
-No link leads out of the folder. Only an image may need such a link, so a folder of a build lists them apart, as
-`"links": {"site": "/etc/available/site"}`. Nothing but a build reads this member.
+No link leads out of the folder. Only containers may need such a link, so a folder of a build or of results lists them
+apart, as `"links": {"site": "/etc/available/site"}`.
 """
 
 from __future__ import annotations
@@ -185,7 +185,7 @@ def is_target(to: bytes) -> bool:
 
 
 def include_external_links(entries: Iterable[BundleEntry]) -> list[BundleEntry]:
-    """Return the entries, and among them the links that their folders list apart. They are only for an image."""
+    """Return the entries, and among them the links that their folders list apart."""
     by_path: dict[tuple[bytes, ...], BundleEntry] = {}
     for entry in entries:
         # An entry of the same name comes later and replaces the link, so nothing ever lies behind a link.

@@ -20,7 +20,7 @@ from deployments.spec.formats.entries import (
 )
 from workers.storage.results.builder import ResultsBuilder
 
-# The site and the next attempt have to read what the job has hidden from itself.
+# Files stay readable even if the job has removed its own permission.
 MODE_FLOORS: Final = {FILE: 0o400, FOLDER: 0o500, LINK: 0}
 
 
@@ -29,14 +29,16 @@ def import_archive(
     archive: io.BufferedReader,
     locate: Callable[[bytes], bytes],
     admit: Callable[[bytes, int], bool] = lambda path, size: True,
+    earlier_files: Callable[[bytes], BundleEntry | None] = lambda name: None,
 ) -> list[str]:
     """Add the files, folders and links of an archive. Return why entries could not be stored.
 
     `locate` returns the path in the bundle for a name, empty to leave it out. `admit` is asked before each entry is
-    read, with its path and size. Raise InvalidArchiveError.
+    read, with its path and size. `earlier_files` finds the first name of a hard link in another position.
+    Raise InvalidArchiveError.
     """
     problems = []
-    # By their names, also those that are no results: a hard link has only the name of its content.
+    # By their names, also the unchanged uploads: a hard link has only the name of its content.
     files: dict[bytes, BundleEntry] = {}
     for item, content in iter_archive_entries(archive):
         path = locate(item.name.removesuffix(b"/"))
@@ -44,11 +46,11 @@ def import_archive(
             continue
         entry = item.to_bundle_entry(path, kind)
         if item.kind == tarfile.LNKTYPE:
-            if item.to not in files:
+            if (first := files.get(item.to) or earlier_files(item.to)) is None:
                 name, first_name = quote_file_name(item.name), quote_file_name(item.to)
                 problems.append(f"{name} is another name of {first_name}, which is missing")
                 continue
-            entry = replace(files[item.to], path=path)
+            entry = replace(first, path=path)
         if not admit(path, entry.size) or (kind == LINK and not is_target(entry.to)):
             continue
         if item.kind in FILES:

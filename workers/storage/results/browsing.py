@@ -7,6 +7,7 @@ import os
 import posixpath
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from django.utils import timezone
 
@@ -65,7 +66,8 @@ def _run_action(
             raise
         raise FileOperationError("not_found", f"{path} is not among the results") from None
     entry = reader.entries[name]
-    facts = _describe_entry(entry)
+    describe = partial(_describe_entry, default_time=str(int(reader.version.taken_at.timestamp())))
+    facts = describe(entry)
     if action == "pack":
         top = get_archive_name(path) if name else "."
         return facts | {"name": top}, coalesce_chunks(reader.pack(name, os.fsencode(top)))
@@ -78,20 +80,21 @@ def _run_action(
     if entry.type == FOLDER:
         inner = (child for key, child in reader.entries.items() if key and posixpath.dirname(key) == name)
         children = sorted(
-            map(_describe_entry, inner),
+            map(describe, inner),
             key=lambda child: (child["type"] != FOLDER, child["name"].casefold(), child["name"]),
         )
         facts |= {"total": len(children), "entries": children[first : first + limit]}
     return facts, ()
 
 
-def _describe_entry(entry: BundleEntry) -> FileFacts:
+def _describe_entry(entry: BundleEntry, default_time: str) -> FileFacts:
+    """Return the facts of an entry. The folders of a copy, and links that lead out, are stored without a time."""
     facts: FileFacts = {
         "name": os.fsdecode(posixpath.basename(entry.path)) or ".",
         "type": entry.type,
         "size": entry.size,
         "mode": 0o777 if entry.type == LINK else entry.mode or 0o755,
-        "changed": parse_mtime_ns(entry.modified or "0") // NS,
+        "changed": parse_mtime_ns(entry.modified or default_time) // NS,
     }
     return facts | {"to": os.fsdecode(entry.to)} if entry.type == LINK else facts
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import posixpath
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -14,7 +15,7 @@ from deployments.models import Allocation
 from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.spec.formats.entries import ROOT, BundleEntry
 from deployments.spec.formats.results import GENERATED_FOLDERS
-from workers.storage.files.store import BundleStore
+from workers.storage.files.store import BundleStore, MissingChunkError
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,19 +28,9 @@ class ChangeFilter:
 
     @classmethod
     def for_job(cls, allocation: Allocation) -> Self:
-        """Return the filter of an allocation. Raise Refusal."""
+        """Return the filter of an allocation."""
         folder = posixpath.normpath(allocation.parsed_spec.keep_changes)
-        uploaded: dict[bytes, BundleEntry] = {}
-        for file in allocation.workload.files:
-            if file.bundle and posixpath.normpath(file.path) == folder:
-                store = BundleStore.for_bundle(
-                    settings.DMS_HOME.root,
-                    allocation.storage_owner_key,
-                    file.bundle,
-                    allocation.node.identity.did,
-                )
-                uploaded = {entry.path: entry for entry in store.read_entries(file.bundle)}
-        return cls(folder, uploaded).without(list_foreign_places(allocation))
+        return cls(folder, load_uploaded_entries(allocation, folder)).without(list_excluded_paths(allocation))
 
     def without(self, places: Iterable[str]) -> Self:
         """Return the filter that also skips these absolute paths."""
@@ -69,12 +60,23 @@ class ChangeFilter:
         return fingerprint_entry(self.uploaded[path]) if path in self.uploaded else ""
 
 
+def load_uploaded_entries(allocation: Allocation, folder: str) -> dict[bytes, BundleEntry]:
+    """Return the upload at a folder, by path. If its list is gone, it is empty, so that nothing counts as unchanged."""
+    for file in allocation.workload.files:
+        if file.bundle and posixpath.normpath(file.path) == folder:
+            home, node_did = settings.DMS_HOME.root, allocation.node.identity.did
+            store = BundleStore.for_bundle(home, allocation.storage_owner_key, file.bundle, node_did)
+            with suppress(MissingChunkError):
+                return {entry.path: entry for entry in store.read_entries(file.bundle)}
+    return {}
+
+
 def fingerprint_entry(entry: BundleEntry) -> str:
     """Return a short text that differs for entries of different type or content."""
     return compute_chunk_digest(" ".join((entry.type, *entry.chunks)).encode() + entry.to)[:32]
 
 
-def list_foreign_places(allocation: Allocation) -> Sequence[str]:
+def list_excluded_paths(allocation: Allocation) -> Sequence[str]:
     """Return where a container has what the job has not written, or keeps elsewhere: volumes, datasets and secrets."""
     spec = allocation.parsed_spec
     return [

@@ -131,10 +131,12 @@ def _convert_archive(version: ResultsVersion, path: Path) -> None:
             problems = [f"the rest of them is damaged: {error}"]
         version.digest, version.size_bytes = builder.finish(version.paths).digest, builder.measure_files()
     store.make_durable(version.digest)
-    store.upload_to_site_storage(version.digest)
     version.omissions += [Omission(problem).document() for problem in problems]
     version.taken_at = min(version.taken_at, datetime.fromtimestamp(status.st_mtime, UTC))
     version.save()
+    store.upload_to_site_storage(version.digest)
+    if problems:  # somebody may still rescue the rest
+        path.replace(path.with_suffix(".damaged"))
 
 
 class PlaceFinder:

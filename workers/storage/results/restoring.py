@@ -9,7 +9,7 @@ import json
 import os
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -20,17 +20,19 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.formats.entries import (
     FOLDER,
+    LINK,
     ROOT,
     BundleEntry,
     decode_file_name,
     include_external_links,
+    parse_mtime_ns,
 )
 from deployments.spec.formats.restore_order import split_by_change_order
 from deployments.spec.formats.results import ORIGINALS_FILE
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ArchiveFactory, ContainerView
 from workers.storage.files.trees import stream_bundle_archive
-from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.changes import fingerprint_entry, load_uploaded_entries
 from workers.storage.results.store import ResultsStore
 
 ORIGINALS_MAX_BYTES: Final = 64 << 20
@@ -42,7 +44,7 @@ class ResultsUnavailableError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class EarlierResults:
-    """The entries of a version for each path of today's `results`, relative to that path.
+    """The entries of a version for each of its paths that today's ensemble keeps, relative to that path.
 
     Their places follow from the ensemble, so the site that sent the version cannot choose where they land.
     """
@@ -51,35 +53,81 @@ class EarlierResults:
     store: ResultsStore
     digest: str
     entries_by_path: dict[str, list[BundleEntry]]
-    # The paths at which the results replace the upload. In the folder of `keep_changes`, they are added to it.
-    replaced_paths: Sequence[str]
 
     @classmethod
     def load(cls, allocation: Allocation, digest: str) -> Self:
         """Read a version that this node has. Raise Refusal."""
         spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
-        paths = store.read_paths(digest) or spec.results
-        wanted = {b"%d" % position: path for position, path in enumerate(paths) if path in spec.results}
+        kept = [_locate_path(allocation, path) for path in spec.results]
+        wanted = {
+            b"%d" % position: path
+            for position, path in enumerate(store.read_paths(digest) or spec.results)
+            if is_at_or_below(place := _locate_path(allocation, path), kept)
+            and (place in kept or ".." not in place.split("/"))
+        }
         entries_by_path: dict[str, list[BundleEntry]] = defaultdict(list)
         for entry in include_external_links(store.read_entries(digest)):
             position, _, below = entry.path.partition(b"/")
             if position in wanted:
                 entries_by_path[wanted[position]].append(replace(entry, path=below or ROOT))
-        replaced_paths = [path for path in entries_by_path if path != spec.keep_changes]
-        return cls(allocation, store, digest, entries_by_path, replaced_paths)
+        links = {
+            posixpath.normpath(f"{_locate_path(allocation, path)}/{decode_file_name(entry.path)}")
+            for path, entries in entries_by_path.items()
+            for entry in entries
+            if entry.type == LINK
+        }
+        # Behind a link of one path, the files of another could land anywhere, even in a volume.
+        safe = {
+            path: entries
+            for path, entries in entries_by_path.items()
+            if not is_at_or_below(_locate_path(allocation, path), list(links))
+        }
+        return cls(allocation, store, digest, safe)
+
+    @property
+    def replaced_paths(self) -> list[str]:
+        """The paths at which the results replace the upload. To an uploaded folder itself, they are added."""
+        folders = {posixpath.normpath(file.path) for file in self.allocation.workload.files if file.bundle}
+        return [path for path in self.entries_by_path if _locate_path(self.allocation, path) not in folders]
 
     def list_copies(self, mounted: Sequence[str]) -> list[tuple[str, ArchiveFactory]]:
         """Return the archives that restore the results when they are unpacked in turn. The upload must be here."""
-        parts = [(path, self.entries_by_path[path]) for path in self.replaced_paths]
-        if changed := self.entries_by_path.get(folder := self.allocation.parsed_spec.keep_changes):
-            corrected = _list_corrected_uploads(self.allocation, self.store, self.digest)
-            # It comes first, because it may lie above the other paths.
-            parts.insert(0, (folder, [entry for entry in changed if entry.path not in corrected]))
+        replaced_paths = self.replaced_paths
+        # An uploaded folder comes first, because it may lie above the other paths.
+        parts = [
+            (path, self._list_uncorrected(path))
+            for path in self.entries_by_path
+            if path not in replaced_paths
+        ]
+        parts += ((path, self.entries_by_path[path]) for path in replaced_paths)
         return [
             (path, partial(self._stream_archive, path, batch, mounted))
             for path, entries in parts
             for batch in split_by_change_order(entries)
         ]
+
+    def _list_uncorrected(self, path: str) -> list[BundleEntry]:
+        """Return the results in an uploaded folder, without the files that its owner has changed or added since."""
+        uploaded = load_uploaded_entries(self.allocation, _locate_path(self.allocation, path))
+        originals = self._read_originals()
+
+        def is_corrected(result: BundleEntry) -> bool:
+            if (upload := uploaded.get(result.path)) is None or FOLDER in (upload.type, result.type):
+                return False
+            if original := originals.get(os.fsdecode(result.path)):
+                return original != fingerprint_entry(upload)
+            return not upload.modified or parse_mtime_ns(upload.modified) > parse_mtime_ns(
+                result.modified or "0"
+            )
+
+        return [entry for entry in self.entries_by_path[path] if not is_corrected(entry)]
+
+    def _read_originals(self) -> Mapping[str, object]:
+        with suppress(ValueError, RecursionError):  # another site may have written the file
+            originals = json.loads(self.store.file(self.digest, ORIGINALS_FILE, ORIGINALS_MAX_BYTES) or b"")
+            if isinstance(originals, dict):
+                return originals
+        return {}
 
     def _stream_archive(
         self, path: str, entries: Sequence[BundleEntry], mounted: Sequence[str], inside: ContainerView
@@ -103,20 +151,9 @@ class EarlierResults:
             raise ExecutorError(Cause.RESULTS_INCOMPLETE, detail) from None
 
 
-def _list_corrected_uploads(allocation: Allocation, store: ResultsStore, digest: str) -> set[bytes]:
-    """Return the uploaded files that the job had changed, and that its owner has changed since. Theirs counts."""
-    originals = None
-    with suppress(ValueError, RecursionError):  # another site may have written the file
-        originals = json.loads(store.file(digest, ORIGINALS_FILE, ORIGINALS_MAX_BYTES) or b"")
-    if not isinstance(originals, dict):
-        return set()
-    changes = ChangeFilter.for_job(allocation)
-    return {
-        path
-        for path, entry in changes.uploaded.items()
-        if entry.type != FOLDER
-        and originals.get(os.fsdecode(path)) not in (None, changes.fingerprint_upload(path))
-    }
+def _locate_path(allocation: Allocation, path: str) -> str:
+    """Return one spelling for a path of `results`. It stays relative if the image chooses the working directory."""
+    return posixpath.normpath(posixpath.join(allocation.workload.working_directory, path))
 
 
 def resolve_result_path(path: str, inside: ContainerView) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import os
 import posixpath
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from pathlib import PurePosixPath
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
@@ -16,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.models import Allocation
 from deployments.spec.formats.archives import BUFFER_BYTES, InvalidArchiveError, open_chunk_stream
+from deployments.spec.formats.entries import BundleEntry
 from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from deployments.storage.results.versions import record_results
 from node.machine.rules.quantities import format_byte_size
@@ -146,10 +149,19 @@ class ResultsCollector:
         def locate(name: bytes) -> bytes:
             return b"%d" % position + b"".join(name.partition(b"/")[1:])
 
+        def find_earlier_file(name: bytes) -> BundleEntry | None:
+            path = PurePosixPath(place).parent / os.fsdecode(name)
+            for number, top in enumerate(self.places):
+                if top and path.is_relative_to(top):
+                    return self._builder.entries.get(os.fsencode(str(number) / path.relative_to(top)))
+            return None
+
         self._missing, problems = 0, []
         with open_chunk_stream(self._stream_with_progress(chunks)) as archive:
             try:
-                problems = import_archive(self._builder, archive, locate, self._admit_entry)
+                problems = import_archive(
+                    self._builder, archive, locate, self._admit_entry, find_earlier_file
+                )
             except InvalidArchiveError as error:
                 raise ExecutorError(Cause.START_FAILED, f"{place}: {error}", transient=True) from None
             except ResultsLimitError:

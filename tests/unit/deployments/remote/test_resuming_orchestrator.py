@@ -44,6 +44,8 @@ from tests.support.deployments.fake_provider import (
 from tests.support.deployments.offline_sites import switch_off
 from tests.support.deployments.updates import change_ensemble
 from tests.support.reports import report_prepared
+from tests.support.results import build_version, pack_files
+from workers.storage.results.store import ResultsStore
 from workers.tasks import streams
 
 __all__ = ["machine"]
@@ -286,9 +288,9 @@ def test_leased_job_is_not_resumed_by_its_lender(here, there):
 
 def lose_lender(machine, here, there, seconds=600, **fields):
     deployment = run_job(here, there, spec={"peer": there.peer_id}, **fields)
-    ResultsVersion.objects.create(
-        allocation=deployment.instances.get(), attempt=1, digest=FIRST, size_bytes=1
-    )
+    job = deployment.instances.get()
+    digest, size = build_version(ResultsStore.for_job(job), ["out"], pack_files(model=b"weights"))
+    ResultsVersion.objects.create(allocation=job, attempt=1, digest=digest, size_bytes=size)
     switch_off(machine, there, seconds)
     Node.objects.update(last_seen_at=timezone.now())
     offer_own_machine(here)
@@ -305,7 +307,8 @@ def test_move_from_copy_does_not_wait_for_the_offline_machine(machine, here, the
     successor = prepare_successor(deployment)
     streams.keep_results(old.pk)
 
-    assert (again(successor).desired, successor.checkpoint, again(old).reason) == ("run", FIRST, "abandoned")
+    assert (again(successor).desired, again(old).reason) == ("run", "abandoned")
+    assert successor.checkpoint == ResultsVersion.objects.get().digest
     assert not load_version_ensemble(again(deployment).version_id).nodes["n"].peer
 
     # The old machine has started the job again at its boot. Its attempt must not take the successor's number.
@@ -346,7 +349,7 @@ def test_plain_move_waits_for_the_offline_machine_until_the_owner_gives_up(machi
     move_deployment(deployment, here.root, "", (), now=timezone.now(), deadline_s=None, from_copy=True)
     streams.keep_results(old.pk)
 
-    assert (again(successor).desired, successor.checkpoint) == ("run", FIRST)
+    assert (again(successor).desired, successor.checkpoint) == ("run", ResultsVersion.objects.get().digest)
 
 
 def move_until_results_are_due(here, there):

@@ -274,6 +274,8 @@ def test_stored_results_are_read_like_files(folder: Path, tmp_path: Path) -> Non
     there = inspect_tree_path(tree(folder), "/", 0, 50)
     assert seen["total"] == there["total"] == 9
     for one, same in zip(seen["entries"], there["entries"], strict=True):
+        if same.get("to", "").startswith(("/", "..")):
+            same["changed"] = int(reader.version.taken_at.timestamp())
         assert one == same | ({} if one["type"] == "file" else {"size": 0})
     assert kept("read", "/there/same", "0", "0")[1] == (folder / "secret").read_bytes()
     assert kept("read", "/there/deep", "0", "0")[0]["error"]["code"] == "not_a_file"
@@ -285,7 +287,9 @@ def test_stored_results_are_read_like_files(folder: Path, tmp_path: Path) -> Non
         told, archive = kept("pack", path)
         assert told["type"] == "folder"
         unpacked(tree(tmp_path), f"/{name}", io.BytesIO(archive))
-        assert facts(tmp_path / name) == facts(folder)
+        arrived, written = facts(tmp_path / name), facts(folder)
+        assert arrived.pop("nowhere")[:2] == written.pop("nowhere")[:2]  # a link that leads out has no time
+        assert arrived == written
 
 
 def test_copy_of_incomplete_results_fails(folder: Path, tmp_path: Path) -> None:
