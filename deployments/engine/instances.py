@@ -15,6 +15,7 @@ from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules.recovery import list_network_sharers
 from deployments.lifecycle.allocation.services.checkpoints import (
     NOT_DUE,
+    fall_back_to_whole_version,
     inherit_results,
     require_complete_results,
 )
@@ -120,6 +121,8 @@ def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: dateti
     instances = list(rows.select_related("node"))
     local = [row for row in instances if not row.node.site]
     require_kept_files_fit(local)
+    for row in instances:
+        fall_back_to_whole_version(row)
     for row in local:
         require_complete_results(row)
     recommit_instances(deployment, local)

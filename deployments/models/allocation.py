@@ -636,6 +636,11 @@ class Allocation(Recorded):
         return self.progress_kind == ProgressKind.BUILDING
 
     @property
+    def is_waiting_for_disk(self) -> bool:
+        """Whether its program has ended, and its node has no space yet to store the log and the results."""
+        return self.status == self.Status.RUNNING and self.progress_kind == ProgressKind.BLOCKED
+
+    @property
     def public_id(self) -> str:
         """The allocation's id, which stays the same when the allocation moves."""
         return to_public_allocation_id(self.id)

@@ -48,7 +48,7 @@ def build_image_progress(step: str = "") -> Progress:
 
 
 def build_blocked_progress(obstacle: str) -> Progress:
-    """Return the progress of a start that cannot go on."""
+    """Return the progress of a start or an end that cannot go on."""
     return Progress(f"waits: {obstacle}", ProgressKind.BLOCKED)
 
 

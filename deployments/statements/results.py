@@ -125,6 +125,26 @@ class ContinuesWithCopy(Statement):
         return f"it continues with the copy from {format_local_time(self.taken_at, self.chosen_at)}"
 
 
+@statement("continues_as_before")
+class ContinuesAsBefore(Statement):
+    """A job continues with the checkpoint that its last attempt was given."""
+
+    def describe(self) -> str:
+        return "it continues with the results that this attempt began with"
+
+
+@statement("results_passed_over")
+class ResultsPassedOver(Statement):
+    """A job continues with an earlier version than that of its last attempt."""
+
+    service: str
+    attempt: int
+    continuation: Statement
+
+    def describe(self) -> str:
+        return f"{self.service} left incomplete results in attempt {self.attempt}, so {self.continuation}"
+
+
 @statement("results_lost")
 class ResultsLost(Statement):
     """A job leaves a machine from which no results have come."""
@@ -143,6 +163,21 @@ class ResultEntriesSkipped(Statement):
 
     def describe(self) -> str:
         return f"the next attempt does not get all entries: {'; '.join(self.left_out)}"
+
+
+@statement("results_await_space")
+class ResultsAwaitSpace(Statement):
+    """The disk of `receiver`, a machine of this site, has no space for the final results of a job."""
+
+    service: str
+    machine: str
+    receiver: str
+
+    def describe(self) -> str:
+        return (
+            f"the results of {self.service} wait on {self.machine}, because the disk of {self.receiver} is full; "
+            "they arrive when there is space"
+        )
 
 
 @statement("results_await_upgrade")

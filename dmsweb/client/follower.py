@@ -290,7 +290,7 @@ class DeploymentFollower:
         if reason and (is_between_machines or deployment.get("awaits") or deployment.get("queued_at")):
             return Waiting(reason if reason.startswith("wait") else f"waiting: {reason}")
         for instance in live:
-            if instance["status"] == "pending" and instance.get("progress_kind") == ProgressKind.BLOCKED:
+            if instance.get("progress_kind") == ProgressKind.BLOCKED:
                 return Waiting(f"{instance['name']} {instance['progress']}")
         for log in self._logs:
             if log.is_machine_unreachable and not log.has_ended:

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import errno
-import io
-import json
 import os
-import tarfile
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
@@ -27,11 +24,11 @@ from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import has_ended, wait_until
+from tests.support.resumed_jobs import list_copied_files
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.runner.request import get_allocation_executor
-from workers.storage.browse.tree import CHUNK_BYTES
-from workers.storage.results.saving import ResultsWriter
+from workers.storage.results.builder import ResultsBuilder
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
@@ -67,21 +64,6 @@ def finished(node: Node, executor: str, owner: Identity | None = None) -> Alloca
     return row
 
 
-def copied(row: Allocation) -> tuple[dict[str, int], int]:
-    """Return the size of each entry that `cp` gets, and its exit code."""
-    terminal = AllocationTerminals().open(row.pk, ExecCommand(files="pack", argv=("/work/out",)))
-    try:
-        chunks = [chunk for name, chunk in iter(terminal.read, None) if name == "stdout"]
-        code = terminal.wait()
-    finally:
-        terminal.close()
-    assert max(map(len, chunks)) <= CHUNK_BYTES  # other sites take no larger message
-    facts, _, archive = b"".join(chunks).partition(b"\n")
-    assert json.loads(facts)["type"] == "folder"
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        return {entry.name: entry.size for entry in tar}, code
-
-
 def stays(row: Allocation) -> bool:
     return get_allocation_executor(row).inspect(row.execution_id).state is not ExecutionState.GONE
 
@@ -97,28 +79,28 @@ def test_oversized_results_can_be_copied_until_they_expire(node: Node, executor:
     slow.close()
     assert [one.state for one in listed] == [ExecutionState.EXITED]
     run.reconcile_executions(node)
-    assert copied(row) == (WHOLE, 0)
+    assert list_copied_files(row) == (WHOLE, 0)
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
     run.reconcile_executions(node)
     assert not stays(row) and load_recorded_results(row).retained_paths == []
     assert ledger(node).kept_containers.disk_bytes == 0
-    assert copied(row) == ({"out": 0, "out/small": 6}, 1)
+    assert list_copied_files(row) == ({"out": 0, "out/small": 6}, 1)
 
 
-def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
+def test_failing_disk_loses_no_results_until_the_deployment_is_deleted(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(*arguments: object) -> None:
+    def fail(*arguments: object) -> None:
         kept.append(
             arguments
         )  # so that only the node closes the engine's archive, and not the garbage collector
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     kept: list[object] = []
-    monkeypatch.setattr(ResultsWriter, "_add", full)
+    monkeypatch.setattr(ResultsBuilder, "store_content", fail)
     row = finished(node, executor)
-    assert copied(row) == (WHOLE, 0)
+    assert list_copied_files(row) == (WHOLE, 0)
     row.deployment.delete()
     run.reconcile_executions(node)
     assert not stays(row)
@@ -153,4 +135,4 @@ def test_results_are_stored_when_the_engine_answers_again(
         wait_until(lambda: has_ended(row) or bool(asked), "the node tried to store them")
         assert row.status == Allocation.Status.RUNNING
     wait_until(lambda: has_ended(row), "the task ended")
-    assert copied(row) == (WHOLE, 0) and not stays(row)
+    assert list_copied_files(row) == (WHOLE, 0) and not stays(row)

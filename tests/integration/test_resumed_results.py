@@ -8,26 +8,22 @@ from types import SimpleNamespace
 
 import pytest
 from django.apps import apps
-from django.conf import settings
 from django.db import connection
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
-from tests.support import archives, runner
+from tests.support import archives
 from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
-from tests.support.executors.waiting import has_ended, wait_until
-from workers.images.base import REFERENCE
+from tests.support.executors.waiting import wait_until
+from tests.support.resumed_jobs import build_job, read_output, run_attempt, start
 from workers.remote.results import AllocationResults
-from workers.storage.files.bundle_builder import BundleBuilder
-from workers.storage.files.store import BundleStore
 from workers.storage.results.checkpoints import choose_checkpoint
 from workers.storage.results.store import ResultsStore
 from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
@@ -39,45 +35,6 @@ pytestmark = [
     pytest.mark.parametrize("executor", ["docker"], indirect=True),
     pytest.mark.usefixtures("executor"),
 ]
-# Prints what it finds, adds an epoch, and fails.
-TRAIN = "mkdir -p out; echo found $(ls out); rm -f out/uploaded; touch out/epoch$(ls out | wc -l); exit 1"
-
-
-def build_job(owner, script=TRAIN, results=("out",), files=(), **fields):
-    builder = BundleBuilder(BundleStore.for_owner(settings.DMS_HOME.root, owner.did))
-    builder.add([make_archive("out/uploaded=of an earlier run", *files).read()])
-    execution = {
-        "type": "docker",
-        "image": REFERENCE,
-        "cmd": ["sh", "-c", script],
-        "working_directory": "/work",
-        "files": [{"path": "/work", "bundle": builder.finish().digest, "read_only": False}],
-    }
-    resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    job = factories.make_allocation(
-        resources=resources, executor="docker", execution=execution, results=list(results), **fields
-    )
-    return factories.make_ensemble({"one": job})
-
-
-def run_attempt(deployment):
-    """Run the requested attempt to its end, and return the instance."""
-    deployment_advance(deployment.pk)
-    job = deployment.allocations.get()
-    runner.start_allocation(job.pk)
-    wait_until(lambda: has_ended(job), "the job ended")
-    deployment_advance(deployment.pk)
-    deployment.refresh_from_db()
-    return deployment.allocations.get()
-
-
-def read_output(job):
-    return (get_attempt_folder(job, job.attempt) / "stdout.log").read_text().strip()
-
-
-def start(deployment, resume=None):
-    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume)
-    return run_attempt(deployment)
 
 
 def apply(deployment, tree, *, resume):

@@ -187,7 +187,7 @@ class Homes:
         """Wait until the laptop has a complete copy of the results that was taken after this call."""
         called_at = datetime.now(UTC).replace(tzinfo=None).isoformat(" ")
         # The API describes a copy only while the job's machine is off.
-        query = "SELECT 1 FROM deployments_resultscopy WHERE taken_at > ?"
+        query = "SELECT 1 FROM deployments_resultsversion WHERE NOT is_final AND taken_at > ?"
         address = f"file:{self.laptop.site.home}/db/dms.sqlite3?mode=ro"
         with closing(sqlite3.connect(address, uri=True, timeout=TIMEOUT_S)) as database:
             wait_for(

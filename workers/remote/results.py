@@ -14,6 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part, ResultsVersion
 from deployments.models.allocation import END_KNOWN_AT
@@ -24,9 +25,9 @@ from deployments.rules.paths import build_allocation_path
 from deployments.services.timeline import is_on_timeline, record_timeline_event
 from deployments.spec.formats.entries import InvalidBundleError
 from deployments.spec.formats.results import AttemptResults, Omission
-from deployments.statements.results import ResultsAwaitUpgrade
+from deployments.statements.results import ResultsAwaitSpace, ResultsAwaitUpgrade
 from deployments.storage.files.messages import ResultsResponse
-from deployments.storage.results.copies import TOO_LARGE, require_copy_space
+from deployments.storage.results.copies import NO_SPACE, TOO_LARGE, require_copy_space
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.versions import record_results
 from node.models import Peer
@@ -90,6 +91,20 @@ def fetch_if_due(allocation_id: str) -> None:
         drop_continued_results(allocation, started_at)
     except (Refusal, OSError, ValueError, TypeError) as error:  # the last two for a senseless answer
         logger.info("the results of %s: %s", allocation.pk, error)
+        if _is_own_disk_full(error):
+            _report_full_disk(allocation)
+
+
+def _is_own_disk_full(error: Exception) -> bool:
+    if isinstance(error, Refusal):  # one with the code of a full disk may be the answer of the other site
+        return error.code == NO_SPACE or bool(find_disk_full_refusal(error.__cause__ or error.__context__))
+    return bool(find_disk_full_refusal(error))
+
+
+def _report_full_disk(allocation: Allocation) -> None:
+    event = ResultsAwaitSpace(allocation.name, allocation.node.name, local_node().name)
+    if not is_on_timeline(allocation.deployment, event, since=allocation.end_known_at):
+        record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
 
 
 def _fetch_from_site(allocation: Allocation, site: str) -> None:

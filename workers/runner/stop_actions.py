@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from django.utils import timezone
 
 from capabilities.models import Identity
+from capabilities.rules.full_disk import find_disk_full_refusal
 from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
 from deployments.lifecycle.allocation.rules.stop_timeout import resolve_stop_timeout_s
 from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
@@ -28,6 +28,7 @@ from node.workers.rules import is_on_worker_node
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
 from workers.runner import names
+from workers.runner.full_disk import DiskWait
 from workers.runner.gpu_faults import examine_gpus_after
 from workers.runner.hooks import run_pre_stop_hooks
 from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
@@ -37,7 +38,7 @@ from workers.runner.request import get_allocation_executor
 from workers.storage.cache.services import release_cache
 from workers.storage.files.guest_outputs import measure_guest_output
 from workers.storage.files.volume_bundles import revert_bundle_merges
-from workers.storage.results.saving import store_attempt_results
+from workers.storage.results.saving import DiskFullError, store_attempt_results
 from workers.storage.volume.services import VOLUME_METER
 from workers.storage.volume.unnamed import rescue_engine_volumes
 from workers.streams.log.source import store_attempt_log
@@ -88,7 +89,13 @@ def stop_instance(job: InstanceWork) -> ActionSteps:
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )
-    yield from finish_attempt(job, ending)
+    # Whoever stops a job that has ended by itself, and only waits for its disk, wants that wait to end.
+    is_given_up = (
+        allocation.is_waiting_for_disk
+        and execution.cause is not Cause.STOPPED
+        and not allocation.interruption
+    )
+    yield from finish_attempt(job, ending, gives_up_disk_wait=is_given_up)
 
 
 def _resolve_grace_period(allocation: Allocation, allowed_s: float) -> tuple[float, bool]:
@@ -125,24 +132,17 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
         yield from finish_attempt(job, GONE)
 
 
-def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
+def finish_attempt(
+    job: InstanceWork, ending: ExecutionEnd, *, gives_up_disk_wait: bool = False
+) -> ActionSteps:
     """Save an attempt's log, volumes and results, report its end, and then remove its execution.
 
     The execution is removed last, so that a worker that crashes midway can collect it again.
     """
     raise_if_stopping()
     allocation = job.allocation
-    store_attempt_log(allocation)
-    store_final_progress_bar(allocation)
-    with suppress(ExecutorError):  # nothing can be saved without the executor
-        executor = get_allocation_executor(allocation)
-        if not (
-            rescue_engine_volumes(allocation, executor, job.report_progress)
-            and store_attempt_results(allocation, executor, job.report_progress)
-        ):
-            job.retry_later()
-            return
-        measure_if_kept(allocation, executor)
+    if not _store_output(job, DiskWait(job, ending, is_given_up=gives_up_disk_wait)):
+        return
     revert_bundle_merges(allocation, job.report_progress)
     VOLUME_METER.measure_final_usage(allocation)
     release_cache(allocation)
@@ -162,6 +162,30 @@ def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
         remove_unless_kept(allocation, get_allocation_executor(allocation))
     except ExecutorError as error:
         logger.warning("removing %s: %s; the comparison tries again", allocation.execution_id, error.detail)
+
+
+def _store_output(job: InstanceWork, wait: DiskWait) -> bool:
+    """Store an attempt's log, volumes and results. Return False if the action is postponed instead."""
+    allocation = job.allocation
+    if not wait.is_due or (find_disk_full_refusal(store_attempt_log(allocation)) and wait.is_allowed):
+        wait.postpone()
+        return False
+    store_final_progress_bar(allocation)
+    try:
+        executor = get_allocation_executor(allocation)
+        if not (
+            rescue_engine_volumes(allocation, executor, wait.report_progress)
+            and store_attempt_results(allocation, executor, wait.report_progress, can_wait=wait.is_allowed)
+        ):
+            job.retry_later()
+            return False
+        measure_if_kept(allocation, executor)
+    except DiskFullError:
+        wait.postpone()
+        return False
+    except ExecutorError:
+        pass  # nothing can be saved without the executor
+    return True
 
 
 def _needs_site_copy(allocation: Allocation) -> bool:

@@ -58,6 +58,9 @@ class AllocationTerminals:
             if is_node_elsewhere(allocation.node):
                 return _open_remote_allocation(allocation, command)
             executor, execution_id = require_local_execution(allocation)
+            if command.files == "pack" and allocation.is_waiting_for_disk:
+                path = command.argv[0] if command.argv else "/"
+                return open_execution_packer(executor, execution_id, path, get_archive_name(path))
             if command.files in ("unpack", "sftp"):
                 target = UploadTarget(allocation.node, allocation_id=allocation.pk)
                 return start_upload(target, command, partial(executor.open_terminal, execution_id))

@@ -29,11 +29,12 @@ class OmissionKind(StrEnum):
 
     ABSENT = "absent"  # the workload has written nothing there
     LOST = "lost"  # it has, but that was not stored
+    NO_SPACE = "no_space"  # as `LOST`, because the disk was full
     RETAINED = "retained"  # as `LOST`, but the machine that ran it still has all of it
 
 
 class OmissionDocument(TypedDict):
-    """The facts of the sentence at the same position of `left_out`. `kind` is absent, lost or retained."""
+    """The facts of the sentence at the same position of `left_out`. `kind` is absent, lost, no_space or retained."""
 
     kind: str
     path: str
@@ -123,6 +124,15 @@ class AttemptResults:
     def retained_paths(self) -> list[str]:
         """The paths that are whole only where the allocation ran. One is relative if its node could not resolve it."""
         return [omission.path for omission in self.omissions if omission.kind is OmissionKind.RETAINED]
+
+    @property
+    def allows_fallback(self) -> bool:
+        """Whether a job may continue from an earlier version, because this one will never be whole.
+
+        Results that a machine holds for exceeding a limit do not: the next attempt would lose its work in the same way.
+        """
+        has_met_full_disk = any(omission.kind is OmissionKind.NO_SPACE for omission in self.omissions)
+        return bool(self.losses) and (has_met_full_disk or not self.retained_paths)
 
     def resolve_retained_path(self, path: str) -> str:
         """Return the name that the executor has for a path at or below a held one; empty for any other path."""

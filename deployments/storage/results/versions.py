@@ -13,7 +13,7 @@ from deployments.models import Allocation, ResultsVersion
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.formats.results import AttemptResults
-from deployments.statements.results import ResultsAwaitUpgrade, ResultsStored
+from deployments.statements.results import ResultsAwaitSpace, ResultsAwaitUpgrade, ResultsStored
 from node.models import Peer
 
 
@@ -77,5 +77,8 @@ def describe_awaited_results(allocation: Allocation) -> str:
         )
     notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitUpgrade.code)
     if peer is not None and is_older_release(peer.version, RELEASE) and (notice := notices.last()):
+        return str(notice.statement)
+    notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitSpace.code)
+    if notice := notices.filter(at__gte=allocation.end_known_at or allocation.created_at).last():
         return str(notice.statement)
     return f"the results of {allocation.name} are still on their way to this site"

@@ -218,16 +218,22 @@ class RotatingLog:
     def write(self, chunk: bytes, at_ns: int, switched: bool = False) -> None:
         """Append a chunk. If the disk is full the chunk is lost, because the workload must not be blocked."""
         try:
-            if self.spent + len(chunk) > self.half:
-                self._rotate()
-            if switched or at_ns // MARK_NS != self.marked_ns // MARK_NS:
-                self.spent += os.write(self.marks, pack_mark(self.size, at_ns))
-                self.marked_ns = at_ns
+            self.write_all(chunk, at_ns, switched)
+        except OSError:
+            return
+
+    def write_all(self, chunk: bytes, at_ns: int, switched: bool = False) -> None:
+        """Append a chunk, or raise OSError."""
+        if self.spent + len(chunk) > self.half:
+            self._rotate()
+        if switched or at_ns // MARK_NS != self.marked_ns // MARK_NS:
+            self.spent += os.write(self.marks, pack_mark(self.size, at_ns))
+            self.marked_ns = at_ns
+        while chunk:
             written = os.write(self.file, chunk)
             self.size += written
             self.spent += written
-        except OSError:
-            return
+            chunk = chunk[written:]
 
     def _rotate(self) -> None:
         self.before += self.size

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from django.utils import timezone
-
 from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.services.checkpoints import (
     build_incomplete_results_refusal,
+    describe_continuation,
+    fall_back_to_whole_version,
     find_saved_results,
     list_continuable_versions,
 )
 from deployments.models import Allocation, ResultsVersion
 from deployments.rules.failures import Cause
-from deployments.statements.results import ContinuesWithAttempt, ContinuesWithCopy, ResultsLost
+from deployments.statements.results import ResultsLost
 from workers.storage.results.conversion import convert_archives
 from workers.storage.results.store import is_version_here
 
@@ -29,6 +29,7 @@ def choose_checkpoint(instance: Allocation) -> tuple[str | None, Statement | Non
     """
     if instance.reason in RESULTS_LOST_CAUSES:
         return _choose_newest_whole_version(instance)
+    fall_back_to_whole_version(instance)
     version = require_saved_version(instance)
     return version.digest if version else None, None
 
@@ -47,7 +48,5 @@ def _choose_newest_whole_version(instance: Allocation) -> tuple[str | None, Stat
     for version in list_continuable_versions(instance):
         if version.record.losses or not is_version_here(version):
             continue
-        if version.is_final:
-            return version.digest, ContinuesWithAttempt(version.attempt)
-        return version.digest, ContinuesWithCopy(version.taken_at, chosen_at=timezone.now())
+        return version.digest, describe_continuation(version)
     return None, ResultsLost(instance.node.name) if instance.started_at else None

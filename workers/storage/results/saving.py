@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.full_disk import measure_free_bytes
+from capabilities.rules.full_disk import find_disk_full_refusal, measure_free_bytes
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.models import Allocation
@@ -39,13 +39,20 @@ CHECK_EVERY_S: Final = 1.0
 # The engine sends the holes of a file as zeros, which could take days to skip.
 SKIPPED_MAX_BYTES: Final = 128 << 30
 PROBLEMS_NAMED_MAX: Final = 10
+DISK_FULL: Final = "the disk of the machine is full"
 
 
-def store_attempt_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+class DiskFullError(Exception):
+    """The results do not fit on the disk now. Nothing is recorded, and the execution still has them."""
+
+
+def store_attempt_results(
+    allocation: Allocation, executor: Executor, alive: Callable[[str], None], *, can_wait: bool
+) -> bool:
     """Store the results of the current attempt, and mark its execution as held if some are missing.
 
-    Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
-    about once a second, with the progress.
+    Return False while the engine does not answer. With `can_wait`, a full disk raises DiskFullError. No other error
+    prevents the end of the attempt. `alive` is called about once a second, with the progress.
     """
     if not allocation.parsed_spec.results:
         return True
@@ -58,14 +65,20 @@ def store_attempt_results(allocation: Allocation, executor: Executor, alive: Cal
             return True
         if allocation.resume and not ran and execution.started_at is None:
             return True  # it has at most a part of what it was given, which must not count as newer
-        left, digest, lacking = _write_version(allocation, executor, paths, alive)
+        left, digest, lacking = _write_version(allocation, executor, paths, alive, can_wait=can_wait)
         if lacking:
             executor.inspect(allocation.execution_id)  # raises if the engine has gone away meanwhile
     except (ExecutorError, OSError, Refusal) as error:
         if ran and isinstance(error, ExecutorError) and error.transient:
             return False
         logger.warning("storing the results of %s: %s", allocation.pk, error)
-        left = AttemptResults(omissions=(Omission(f"they could not be stored: {error}"),))
+        if not find_disk_full_refusal(error):
+            omission = Omission(f"they could not be stored: {error}")
+        elif can_wait:
+            raise DiskFullError from error
+        else:
+            omission = Omission(f"they could not be stored: {DISK_FULL}", OmissionKind.NO_SPACE)
+        left = AttemptResults(omissions=(omission,))
         digest, lacking = "", paths
     lacking = lacking if ran else []
     allocation.held_bytes = measure_held_execution(allocation, executor) if lacking else 0
@@ -77,12 +90,17 @@ def store_attempt_results(allocation: Allocation, executor: Executor, alive: Cal
 
 
 def _write_version(
-    allocation: Allocation, executor: Executor, paths: list[str], alive: Callable[[str], None]
+    allocation: Allocation,
+    executor: Executor,
+    paths: list[str],
+    alive: Callable[[str], None],
+    *,
+    can_wait: bool,
 ) -> tuple[AttemptResults, str, list[str]]:
     """Store the bundle. Return what it has, its digest, and the paths that are not whole in it."""
     spec, store, lacking = allocation.parsed_spec, ResultsStore.for_job(allocation), []
     with ResultsBuilder(store, neighbor=ResultsStore(get_snapshot_folder(allocation))) as builder:
-        collector = ResultsCollector(builder, store, alive)
+        collector = ResultsCollector(builder, store, alive, can_wait=can_wait)
         for position, path in enumerate(paths):
             if position == len(spec.named_results):
                 builder.keep_only_changes(
@@ -106,10 +124,18 @@ class ResultsLimitError(Exception):
 class ResultsCollector:
     """Reads the paths of an execution within the limits. `places` and `omissions` are those of `AttemptResults`."""
 
-    def __init__(self, builder: ResultsBuilder, store: ResultsStore, alive: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        builder: ResultsBuilder,
+        store: ResultsStore,
+        alive: Callable[[str], None],
+        *,
+        can_wait: bool = False,
+    ) -> None:
         self.places: list[str] = []
         self.omissions: list[Omission] = []
         self._builder, self._store, self._alive = builder, store, alive
+        self._can_wait = can_wait
         self._disk_checked_at = 0.0
         self._limit_reason = ""
         self._size = self._missing = self._skipped = 0
@@ -165,9 +191,7 @@ class ResultsCollector:
             except InvalidArchiveError as error:
                 raise ExecutorError(Cause.START_FAILED, f"{place}: {error}", transient=True) from None
             except ResultsLimitError:
-                self.omissions.append(
-                    Omission(f"the rest of {place} is missing: {self._limit_reason}", path=place)
-                )
+                self._record_limit(f"the rest of {place} is", place)
                 return
             try:
                 archive.read()
@@ -176,9 +200,11 @@ class ResultsCollector:
         self.omissions += (Omission(problem, path=place) for problem in problems[:PROBLEMS_NAMED_MAX])
         if self._missing:
             template = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
-            self.omissions.append(
-                Omission(f"{template.format(place)} missing: {self._limit_reason}", path=place)
-            )
+            self._record_limit(template.format(place), place)
+
+    def _record_limit(self, subject: str, place: str) -> None:
+        kind = OmissionKind.NO_SPACE if self._limit_reason == DISK_FULL else OmissionKind.LOST
+        self.omissions.append(Omission(f"{subject} missing: {self._limit_reason}", kind, place))
 
     def _record_error(self, error: ExecutorError, path: str) -> None:
         kind = OmissionKind.ABSENT if isinstance(error, AbsentPathError) else OmissionKind.LOST
@@ -210,7 +236,9 @@ class ResultsCollector:
             self._disk_checked_at = now
             free = measure_free_bytes(self._store.root)
             if free is not None and free - size < NUMBERS.home_min_free_bytes:
-                self._limit_reason = "the disk of the machine is full"
+                if self._can_wait:
+                    raise DiskFullError
+                self._limit_reason = DISK_FULL
                 return False
         return True
 

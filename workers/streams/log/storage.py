@@ -96,11 +96,10 @@ def read_live_log(
     yield from covers.mask_log(executor.read_log_pieces(allocation.execution_id, query, stopped))
 
 
-def store_attempt_log(allocation: Allocation) -> None:
+def store_attempt_log(allocation: Allocation) -> OSError | None:
     """Copy the log of the current attempt to files, before its execution is removed.
 
-    An error only loses the log, and never prevents the end of the attempt. An incomplete copy never replaces a longer
-    one.
+    This raises nothing, and returns the error of the disk, if any. An incomplete copy never replaces a longer one.
     """
     try:
         with _lock_folder(get_allocation_log_folder(allocation)) as folder:
@@ -109,8 +108,10 @@ def store_attempt_log(allocation: Allocation) -> None:
             _drop_oldest(allocation)
     except OSError as error:
         logger.warning("storing the log of %s: %s", allocation.pk, error)
+        return error
     except Exception:
         logger.exception("storing the log of %s", allocation.pk)
+    return None
 
 
 @contextlib.contextmanager
@@ -197,7 +198,7 @@ def _write(batches: Iterable[list[LogPiece]], folder: Path) -> None:
                 if number == NOTICE and is_gap_notice(payload):
                     missing.append(payload)
                 if number in logs:
-                    logs[number].write(payload, at_ns, switched=number != last_stream)
+                    logs[number].write_all(payload, at_ns, switched=number != last_stream)
                     last_stream = number
     finally:
         for log in logs.values():

@@ -32,9 +32,13 @@ from deployments.services.deadlines import renew_deadlines
 from deployments.services.timeline import record_timeline_event
 from deployments.statements.results import (
     CheckpointFailed,
+    ContinuesAsBefore,
+    ContinuesWithAttempt,
+    ContinuesWithCopy,
     ResultsDiscarded,
     ResultsInherited,
     ResultsNotMatched,
+    ResultsPassedOver,
 )
 from deployments.statements.service_notices import ServiceNotice
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
@@ -68,6 +72,34 @@ def iter_saved_results(instance: Allocation) -> Iterator[ResultsVersion]:
 def find_last_copy(instance: Allocation) -> ResultsVersion | None:
     """Return the newest complete copy that this site took while the job ran on the instance's machine."""
     return list_continuable_versions(instance).filter(is_final=False).first()
+
+
+def fall_back_to_whole_version(instance: Allocation) -> None:
+    """Let an ended job continue from its newest whole version, if the last one is damaged for good.
+
+    The job's own site decides, because only it has the copies from while the job ran.
+    """
+    saved = find_saved_results(instance) if instance.resume and not instance.deployment.site else None
+    if saved is None or not saved.record.allows_fallback:
+        return
+    versions = list_continuable_versions(instance).exclude(digest="")
+    if whole := next((version for version in versions if not version.record.losses), None):
+        instance.checkpoint, note = whole.digest, describe_continuation(whole)
+    elif instance.checkpoint:
+        note = ContinuesAsBefore()
+    else:
+        return
+    instance.results_since = instance.attempt + 1
+    instance.save(update_fields=["checkpoint", "results_since"])
+    event = ResultsPassedOver(instance.name, saved.attempt, note)
+    record_timeline_event(instance.deployment, EventKind.NOTICE, event, allocation=instance)
+
+
+def describe_continuation(version: ResultsVersion) -> Statement:
+    """Return the note that a job continues with this version."""
+    if version.is_final:
+        return ContinuesWithAttempt(version.attempt)
+    return ContinuesWithCopy(version.taken_at, chosen_at=timezone.now())
 
 
 def require_complete_results(instance: Allocation) -> None:
@@ -152,6 +184,7 @@ def inherit_results(deployment: Deployment, successor: Allocation, predecessor: 
     # A provider learns how an instance continues only with the request to run it.
     if not (predecessor if deployment.site else successor).resume:
         return
+    fall_back_to_whole_version(predecessor)
     on_same_node = successor.node_id == predecessor.node_id and predecessor.resume is not None
     # The results of an earlier visit to the new machine are older than the checkpoint.
     since = predecessor.results_since if on_same_node else max(successor.attempt, predecessor.attempt) + 1

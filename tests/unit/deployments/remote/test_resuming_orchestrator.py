@@ -27,8 +27,11 @@ from deployments.remote.services.received_reports import record_returned_sites
 from deployments.rules.failures import Cause
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
+from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from deployments.statements.pauses import OwnerUsesGpu, PausedUntilResumed, ServicesPaused
 from deployments.statements.requests import StopRequested
+from deployments.storage.results.copies import record_results_copy
+from deployments.storage.results.versions import record_results
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
@@ -103,6 +106,25 @@ def evict_and_fetch(there, deployment):
 def last_request(there, deployment):
     [instance] = there.jobs[deployment.pk].instances.values()
     return instance
+
+
+def test_job_with_damaged_results_continues_from_the_copy_on_the_same_lender(here, there):
+    deployment = run_job(here, there)
+    job = deployment.instances.get()
+    record_results_copy(job, digest=FIRST, size_bytes=1, places=["/out"], taken_at=timezone.now())
+    there.status = "Completed"
+    report(there, deployment, status="failed", reason="exit_code")
+    step_parts(deployment)
+    lost = Omission("the disk of the machine is full", OmissionKind.NO_SPACE)
+    record_results(job, AttemptResults(omissions=(lost, Omission.for_retained_path("/out"))), "")
+
+    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now())
+    there.status, there.facts = "Provisioning", {"status": "pending", "attempt": 1}
+    step_parts(deployment)
+
+    request = last_request(there, deployment)
+    assert (request["Checkpoint"], request["Continues"]) == (FIRST, False)
+    assert "continues with the copy" in str(deployment.events.get(code="results_passed_over").statement)
 
 
 def test_evicted_job_stays_assigned_to_its_lender_which_resumes_it(here, there):

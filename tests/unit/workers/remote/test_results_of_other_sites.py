@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import errno
 import gc
 import io
 import os
@@ -30,6 +31,7 @@ from deployments.storage.results.versions import (
 from deployments.storage.results.views import build_results_response
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
+from node.selectors import local_node
 from tests.support.archives import make_archive
 from tests.support.node.remote_logs import LogProvider, here, row, there
 from tests.support.results import build_version, pack_files, store_results
@@ -165,6 +167,24 @@ def test_results_wait_at_a_lender_of_0_6_until_it_upgrades(ended: Allocation, th
     assert (read(ended), ended.events.filter(code="results_await_upgrade").count()) == ("results_awaited", 1)
     assert describe_awaited_results(ended).endswith("whole, until its site is upgraded")
     there.answer = upgraded
+    fetch_if_due(ended.pk)
+    assert read(ended) == b"learned"
+
+
+@pytest.mark.parametrize("is_foreseen", [True, False])
+def test_results_wait_at_the_lender_while_the_own_disk_is_full(ended, monkeypatch, is_foreseen):
+    def fail(*arguments, **options):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        if is_foreseen:
+            patch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 1 << 60)
+        else:
+            patch.setattr(ResultsStore, "commit_bundle", fail)
+        for _ in range(2):
+            fetch_if_due(ended.pk)
+    assert (read(ended), ended.events.filter(code="results_await_space").count()) == ("results_awaited", 1)
+    assert f"the disk of {local_node().name} is full" in describe_awaited_results(ended)
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
 
