@@ -105,7 +105,9 @@ def prepare_task(
             task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen
         )
         task = replace(task, metadata=identity.build_metadata())
-        previous = find_job_to_continue(session, identity, resume=rerun.resume and not task.fresh_results)
+        previous = find_job_to_continue(
+            session, identity, task.results, resume=rerun.resume and not task.fresh_results
+        )
         if previous and rerun.has_predecessors:
             detail = (
                 f"{previous.name} ({previous.id[:8]}) has not finished, and cannot wait for other work again"

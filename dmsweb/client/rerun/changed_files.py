@@ -36,7 +36,8 @@ def iter_changed_files(session: SiteSession, job: answers.DeploymentDetail) -> I
 
 def _find_upload_digest(job: answers.DeploymentDetail) -> str | None:
     allocations = (job.get("ensemble") or {}).get("V1", {}).get("allocations", {})
-    mounts = allocations.get(SINGLE_JOB_NAME, {}).get("execution", {}).get("files") or ()
+    execution = allocations.get(SINGLE_JOB_NAME, {}).get("execution", {})
+    mounts = execution.get("params", {}).get("files") or ()
     return next((mount.get("bundle") for mount in mounts if mount["path"] == FOLDER), None)
 
 

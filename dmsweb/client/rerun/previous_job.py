@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Collection, Mapping
+import shlex
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -82,7 +83,9 @@ class PreviousJob:
         )
 
 
-def find_job_to_continue(session: SiteSession, identity: RunIdentity, *, resume: bool) -> PreviousJob | None:
+def find_job_to_continue(
+    session: SiteSession, identity: RunIdentity, results: Sequence[str], *, resume: bool
+) -> PreviousJob | None:
     """Return the job that this run continues, or None if it makes a new one. Raises Refusal if that job runs."""
     fetch = partial(_fetch_previous_job, session, identity)
     job = fetch()
@@ -94,11 +97,12 @@ def find_job_to_continue(session: SiteSession, identity: RunIdentity, *, resume:
         return None
     short_id = job["ID"][:8]
     if not job["Ended"]:
+        options = "".join(f" --results {shlex.quote(path)}" for path in results)
         raise Refusal(
             "job_running",
             f"{identity.name} ({short_id}) has not ended, so nothing was started",
             status=409,
-            hint=f"to attach: {DMS} deployments wait {short_id} --attach; "
+            hint=f"to attach: {DMS} deployments wait {short_id} --attach{options}; "
             f"to continue it with today's code: {DMS} stop {short_id}, and run this again; "
             "to start a second one: give it another --name",
         )

@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 from django.test import Client
+from django.urls import reverse
 
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.selectors import deployment_get
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
@@ -44,10 +45,14 @@ def has_begun_empty(scene: Scene) -> bool:
     return bool(scene.row.allocations.get().results_since)
 
 
-def post_page(scene: Scene, path: str, **data: object) -> Any:
+def log_in() -> Client:
     client = Client()
     client.force_login(User.objects.get(username="alice"))
-    return client.post(f"/deployments/{scene.key}/{path}", data)
+    return client
+
+
+def post_page(scene: Scene, path: str, **data: object) -> Any:
+    return log_in().post(f"/deployments/{scene.key}/{path}", data)
 
 
 def test_previous_job_is_the_callers_with_the_same_name_folder_and_command(scene: Scene) -> None:
@@ -148,6 +153,16 @@ def test_page_asks_before_a_job_starts_empty(
 
     assert post_page(scene, "start/", resume=answer).status_code == 302
     assert (scene.row.completed_at, has_begun_empty(scene)) == (None, is_empty)
+
+
+def test_page_offers_the_results_from_before_an_empty_start(scene: Scene) -> None:
+    run_job(scene, "train")
+    ResultsVersion.objects.create(
+        allocation=scene.row.allocations.get(), attempt=1, is_final=True, digest="c" * 64, size_bytes=1
+    )
+    post_page(scene, "start/", resume="default")
+    card = log_in().get(reverse("job-results", args=[scene.key])).content.decode()
+    assert "results/download/?attempt=1" in card
 
 
 def test_page_continues_a_failed_job_without_a_question(scene: Scene) -> None:
