@@ -46,11 +46,6 @@ def wait_for_status(site: Site, name: str, status: str) -> None:
     )
 
 
-def start_and_read_log(site: Site, name: str) -> str:
-    site.cli("start", name, "--resume")
-    return site.cli("deployments", "wait", name, "--attach").stdout
-
-
 @pytest.mark.parametrize("machine", ["own", "lent"])
 def test_job_continues_without_the_checkpoint_deleted_in_its_shell(
     sites: dict[str, Site], machine: str, tmp_path: Path
@@ -67,7 +62,10 @@ def test_job_continues_without_the_checkpoint_deleted_in_its_shell(
     assert (after["status"], after["reason"]) == ("Failed", before["reason"])
     assert (after["allocations"][0]["attempt"], after["allocations"][0]["exit_code"]) == (1, 3)
     assert site.cli("logs", "train").stdout.endswith("crashed\n")
-    assert "continues with good.pt starts at start 2" in start_and_read_log(site, "train")
+
+    run_job(site, tmp_path / "lab", "train", TRAIN.replace("continues", "fixed code continues"))
+    log = site.cli("deployments", "wait", "train", "--attach").stdout
+    assert "fixed code continues with good.pt starts at start 2" in log
     site.cli("deployments", "cp", "--attempt", "1", "train:/work/out/broken.pt", str(tmp_path / "kept"))
     assert (tmp_path / "kept").read_text() == "half\n"
 
@@ -119,7 +117,7 @@ def test_lender_ends_the_shell_of_an_offline_site_and_keeps_its_changes(
     site.up()
 
     wait_for(
-        lambda: site.cli("start", "night", "--resume", check=False).returncode == 0,
+        lambda: site.cli("start", "night", check=False).returncode == 0,
         what="the start",
         every_s=2,
     )

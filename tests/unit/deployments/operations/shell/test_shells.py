@@ -90,7 +90,7 @@ def sweep(after_s=0):
 
 
 def refuse_start(scene):
-    refusal = scene.refusal("start", ID=scene.key, Resume=True)
+    refusal = scene.refusal("start", ID=scene.key)
     close_shell_for_start(JobShell.objects.get().pk)
     return refusal
 
@@ -126,7 +126,7 @@ def test_start_waits_for_the_results_of_the_shell(scene, places, digest, expecte
     assert scene.refusal("update", EnsembleID=scene.key, Ensemble=make_job("fixed")).code == "waking"
     store_checkpoint(list_due_checkpoints().get(), digest)
     sweep()
-    scene.ask("start", ID=scene.key, Resume=True)
+    scene.ask("start", ID=scene.key)
 
     job = scene.row.allocations.get()
     assert (job.attempt, job.checkpoint, job.results_since) == (2, expected, 2)
@@ -144,7 +144,7 @@ def test_job_starts_without_the_changes_once_a_shell_with_incomplete_results_is_
     assert scene.refusal("start", ID=shell.deployment_id).code == "shell_not_startable"
 
     scene.ask("delete", ID=shell.deployment_id)
-    scene.ask("start", ID=scene.key, Resume=True)
+    scene.ask("start", ID=scene.key)
     assert scene.row.allocations.values_list("checkpoint", "results_since").get() == (BEFORE, None)
 
 
@@ -195,7 +195,7 @@ def test_failed_start_of_a_shell_is_reported_and_not_repeated(scene):
     refusal = refuse_exec(scene)
 
     assert (refusal.code, "as reported" in refusal.detail) == ("shell_failed", True)
-    scene.ask("start", ID=scene.key, Resume=True)
+    scene.ask("start", ID=scene.key)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
