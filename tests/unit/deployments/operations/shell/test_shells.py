@@ -132,6 +132,21 @@ def test_start_waits_for_the_results_of_the_shell(scene, places, digest, expecte
     assert (job.attempt, job.checkpoint, job.results_since) == (2, expected, 2)
 
 
+def test_new_version_continues_with_the_results_of_the_shell(scene):
+    scene.run(make_job())
+    shell = open_shell(scene)
+    refuse_start(scene)
+    end_shell(shell)
+    store_checkpoint(list_due_checkpoints().get(), AFTER)
+    sweep()
+
+    scene.apply(make_job("fixed"))
+    scene.work()
+
+    job = scene.row.allocations.get()
+    assert (job.workload.image, job.checkpoint, job.results_since) == ("fixed", AFTER, 2)
+
+
 def test_job_starts_without_the_changes_once_a_shell_with_incomplete_results_is_deleted(scene):
     scene.run(make_job())
     shell = open_shell(scene)
