@@ -1,6 +1,7 @@
 """The deployments app."""
 
 from django.apps import AppConfig
+from django.db.models.signals import pre_delete
 
 
 class DeploymentsConfig(AppConfig):
@@ -17,9 +18,11 @@ class DeploymentsConfig(AppConfig):
         from deployments.monitoring.metrics import collect_deployment_metrics
         from deployments.needs.commands import register_watches
         from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
+        from deployments.storage.results.release import remember_former_addresses
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
         from node.machine.signals import capacity_freed
+        from node.models import Peer
         from node.status.metrics import SOURCES
 
         register_statements("deployments.statements")
@@ -32,3 +35,4 @@ class DeploymentsConfig(AppConfig):
             route for route in (resolve_allocation_inbox, resolve_ensemble_inbox) if route not in ROUTES
         )
         capacity_freed.connect(on_resources_freed, dispatch_uid="deployments.on_freed")
+        pre_delete.connect(remember_former_addresses, sender=Peer, dispatch_uid="deployments.on_peer_deleted")

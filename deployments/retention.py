@@ -25,18 +25,20 @@ from deployments.models import Allocation
 from deployments.operations.array.services import prune_old_arrays
 from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.results.copies import prune_results_copies
+from deployments.storage.results.retention import prune_results_copies
 from deployments.storage.transfer.incoming import prune_incoming_copies
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[RetentionRule] = [
     CustomSweepRule(
-        model="deployments.Array", why="kept for this long after the job array ends", by=prune_old_arrays
+        model="deployments.Array",
+        why="kept for this long after the job array ends, or until its results are downloaded",
+        by=prune_old_arrays,
     ),
     CascadeRule(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
     CustomSweepRule(
         model="deployments.Deployment",
-        why="deleted this long after it ends, as if by `./dms delete`",
+        why="deleted this long after it ends, as if by `./dms delete`, once its results are downloaded",
         by=prune_old_deployments,
     ),
     CascadeRule(
@@ -53,7 +55,7 @@ RULES: list[RetentionRule] = [
     ),
     CustomSweepRule(
         model="deployments.ResultsVersion",
-        why="the last two copies of a running job's results; after the job's end, only until they have this age",
+        why="results stay until they are downloaded, and then for this long; of a running job, the last two copies",
         by=prune_results_copies,
     ),
     MaxCountRule(

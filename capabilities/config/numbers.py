@@ -196,9 +196,9 @@ class Numbers(BidNumbers):
     results_save_s: float = 300.0  # a text file that has only grown for longer is a log, and no checkpoint
     results_copies_at_once: int = 4
     results_snapshots_at_once: int = 2
-    # The results of another node or site are requested until so long after the end.
+    # Work waits for the results of another node or site until so long after the end.
     results_late_s: float = 7 * 86_400.0
-    results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node
+    results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments of the site
 
     # Work on other sites. The orchestrator calls it a part, and the provider a job.
     part_ask_timeout_s: float = 10.0

@@ -177,6 +177,8 @@ class FileStore(Protocol):
     root: Path
     # The size beyond which new parts are refused, because of the owner's disk quota.
     quota_bytes: int | None
+    # The bytes of results, which do not count for the limit of uploads.
+    results_bytes: int
 
     @property
     def size(self) -> int:

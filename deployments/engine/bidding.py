@@ -56,6 +56,7 @@ from deployments.services.sleep import mark_awake
 from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.recovery.notices import notify_blocked_recovery
+from deployments.storage.results.capacity import find_full_store_reason
 from deployments.storage.volume.homes import build_deployment_bid_request
 from deployments.submission import gate
 from node.machine.rules.hardware import UsageDocument
@@ -215,6 +216,8 @@ class Bidder:
         if facts.bidding == RoundOpen():
             request = deployment.bid_requests.get(round=deployment.attempt)
         else:
+            if facts.launching and (outcome := self._hold_back_for_results(facts, action, ensemble)):
+                return outcome
             ahead = self._load_queue_ahead(ensemble) if facts.launching else NOBODY_AHEAD
             if facts.queued and (outcome := self._decide_without_round(facts, ensemble, ahead, now)):
                 return outcome
@@ -312,6 +315,17 @@ class Bidder:
         return queue.compute_queue_ahead(
             deployment.orchestrator, demand, owner=deployment.owner, deployment=deployment
         )
+
+    def _hold_back_for_results(
+        self, facts: DeploymentFacts, action: RequestBids, ensemble: Ensemble
+    ) -> BiddingState:
+        """Return a failed round for work that would add results to a full store; otherwise None."""
+        if not any(spec.results for spec in ensemble.allocations.values()):
+            return None
+        if (reason := find_full_store_reason(self._deployment.owner_id)) is None:
+            return None
+        line = build_reason_line(reason, peer=self._deployment.orchestrator.name)
+        return RoundFailed(facts.list_ensemble_nodes(action.names), (line,), awaits_owner=True)
 
     def _decide_without_round(
         self, facts: DeploymentFacts, ensemble: Ensemble, ahead: QueueAhead, now: datetime

@@ -70,6 +70,7 @@ class RoundFailed:
     late: tuple[str, ...] = ()  # the sites that did not respond in time
     elsewhere: tuple[str, ...] = ()  # the waking ensemble nodes for which another local machine would bid
     eviction_s: float = 0.0  # evicting guests frees the capacity within this time
+    awaits_owner: bool = False  # no round was held, because the owner has to free stored results first
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,6 +110,11 @@ class Part(Leased):
     stop_asked_at = models.DateTimeField(
         "stop requested at", null=True, blank=True, help_text="When this site decided to end the part."
     )
+    former_addresses = models.JSONField(
+        null=True,
+        blank=True,
+        help_text="The last addresses of a site that is no longer a peer. Only results are requested there.",
+    )
     created_at = models.DateTimeField(
         default=timezone.now, editable=False, help_text="When the part was created."
     )
@@ -230,6 +235,12 @@ class Job(models.Model):
         default=timezone.now,
         db_index=True,
         help_text="When this site next reports to the orchestrator.",
+    )
+    is_deleted = models.BooleanField(
+        "deleted by its owner",
+        default=False,
+        db_default=False,
+        help_text="The orchestrator has deleted the deployment, so nobody needs the files here.",
     )
 
     class Meta:

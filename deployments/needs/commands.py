@@ -13,6 +13,7 @@ from node.actors.impact import WATCHES, ImpactWatch
 PLACE: Final = (find_machine_needs,)
 MACHINE: Final = (find_machine_needs, data.find_container_needs)
 OTHER_WORK: Final = (data.find_predecessor_needs, data.find_service_needs)
+DELETION: Final = (*OTHER_WORK, data.find_results_needs)
 TOKENS: Final = (rights.find_role_needs, data.find_predecessor_needs, find_machine_needs)
 # Secrets, datasets and allowances also come with a team.
 MEMBERSHIP: Final = (*TOKENS, data.find_secret_needs, data.find_dataset_needs)
@@ -30,13 +31,13 @@ AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/node/container/stop": OTHER_WORK,
     "/dms/node/cost/budget/set": (rights.find_budget_needs,),
     "/dms/node/deployment/array/cancel": OTHER_WORK,
-    "/dms/node/deployment/array/delete": OTHER_WORK,
+    "/dms/node/deployment/array/delete": DELETION,
     "/dms/node/deployment/consent/accept": PLACE,
     "/dms/node/deployment/consent/own": (*PLACE, rights.find_budget_needs),
-    "/dms/node/deployment/delete": OTHER_WORK,
+    "/dms/node/deployment/delete": DELETION,
     "/dms/node/deployment/price/limit": (rights.find_price_needs,),
     "/dms/node/deployment/prune": (*OTHER_WORK, data.find_container_needs),
-    "/dms/node/deployment/schedule/delete": (data.find_predecessor_needs,),
+    "/dms/node/deployment/schedule/delete": (data.find_predecessor_needs, data.find_results_needs),
     "/dms/node/deployment/secret/delete": (data.find_secret_needs,),
     "/dms/node/deployment/secret/set": (data.find_secret_needs,),  # it can make a name ambiguous
     "/dms/node/deployment/share": (data.find_predecessor_needs, *PLACE, rights.find_budget_needs),

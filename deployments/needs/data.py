@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
+
+from django.db.models import Sum
 
 from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
@@ -11,17 +14,23 @@ from deployments.lifecycle.chain.selectors import ChainedWork, find_chained_work
 from deployments.lifecycle.chain.waits import has_ended, require_satisfiable_wait
 from deployments.lifecycle.version.pending_work import PlannedWork
 from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import Allocation, Deployment, Schedule, Transfer, Wait
+from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, Transfer, Wait
 from deployments.needs.watch import Need, NeedCheck, for_pending_work
 from deployments.operations.run.rules import RUN_OF, collect_dependency_conditions, get_one_off_service
 from deployments.operations.schedule.checks import build_run_submission
 from deployments.operations.schedule.messages import OneOff
 from deployments.rules.references import NameOwners
 from deployments.rules.states import TRANSFER_OPEN, Desired
+from deployments.services.series import build_array_task_filter
 from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.storage.dataset.selectors import pin_dataset_versions, require_mountable_datasets
 from deployments.storage.image.services import resolve_disk_images
+from deployments.storage.results.retention import (
+    build_only_copy_filter,
+    format_unfetched_results,
+    list_unfetched_versions,
+)
 from deployments.storage.secret.services import add_registry_logins, list_missing_secrets
 from deployments.storage.volume.homes import VolumeHomes, format_volume_label, locate_volume_homes
 from node.backup.selectors import find_backup_repository
@@ -113,6 +122,34 @@ def _check_container(instance: Allocation) -> str:
 @read_once
 def _list_kept_instances() -> set[str]:
     return set(list_kept_containers().values_list("pk", flat=True))
+
+
+def find_results_needs() -> Iterator[Need]:
+    """Results that were never downloaded exist nowhere else. Those of an array's tasks are named together."""
+    if not (sizes := _measure_only_copies()):
+        return
+    arrays = [key.removeprefix(ARRAY_SERIES_PREFIX) for key in sizes if key.startswith(ARRAY_SERIES_PREFIX)]
+    deployments = Deployment.objects.filter(build_only_copy_filter(), delete_wanted=False)
+    for deployment in deployments.exclude(build_array_task_filter()).select_related("owner"):
+        yield Need(deployment, partial(_check_results, deployment.pk, sizes[deployment.pk]))
+    for array in Array.objects.filter(pk__in=arrays).select_related("owner"):
+        yield Need(array, partial(_check_results, array.series, sizes[array.series]))
+
+
+def _check_results(key: str, size_bytes: int) -> str:
+    return "" if key in _measure_only_copies() else f"it loses {format_unfetched_results(size_bytes)}"
+
+
+@read_once
+def _measure_only_copies() -> Counter[str]:
+    """Return the bytes that were never downloaded, by the id of a deployment and by the series of an array."""
+    versions = list_unfetched_versions().order_by()
+    stored = dict(versions.values_list("allocation__deployment").annotate(Sum("size_bytes")))
+    sizes = Counter[str]()
+    deployments = Deployment.objects.filter(build_only_copy_filter(), delete_wanted=False)
+    for key, series in deployments.values_list("pk", "series"):
+        sizes.update(dict.fromkeys((key, series), stored.get(key, 0)))
+    return sizes
 
 
 def find_predecessor_needs() -> Iterator[Need]:

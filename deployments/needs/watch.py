@@ -85,4 +85,6 @@ def describe_work(work: WatchedWork) -> str:
 def _describe_state(deployment: Deployment) -> str:
     if deployment.paused:
         return "sleeping" if deployment.sleeping else "paused"
-    return "waiting" if deployment.expected_to_run else "stopped"
+    if deployment.expected_to_run:
+        return "waiting"
+    return "stopped" if deployment.stopping else "ended"

@@ -55,6 +55,7 @@ from deployments.spec.formats.manifest import Manifest
 from deployments.statements.failures import ServiceFailed
 from deployments.statements.lists import split_reasons
 from deployments.storage.results.copies import find_offline_results
+from deployments.storage.results.retention import describe_unfetched_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.capability.rules.money import HourlyTotal
@@ -404,6 +405,11 @@ class DeploymentPage:
             "A short record stays: who ran what, where and when."
             f"{' What it wrote outside volumes is deleted, too.' if self.keeps_files else ''}"
         ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
+
+    @property
+    def unfetched_results(self) -> str:
+        """The results of which a deletion would remove the only copy."""
+        return describe_unfetched_results(Deployment.objects.filter(pk=self.deployment.pk))
 
     @property
     def keeps_files(self) -> bool:

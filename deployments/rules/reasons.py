@@ -13,6 +13,8 @@ TRANSIENT = "yes"
 VOLUME_HERE = "volume.here"
 # The check of a machine whose owner has paused lending.
 LENDING = "lending"
+# The check of work whose owner has to free stored results first. It holds for every machine.
+RESULTS_STORE = "results"
 # The check of a machine that offers nothing.
 NOT_ONBOARDED = "onboarding"
 

@@ -275,7 +275,10 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_RESULTS_COPY_S",
             "The time between two [copies](files.md#copies-of-a-running-jobs-results) of results.",
         ),
-        V("DMS_RESULTS_KEPT_MAX_BYTES", "The total size of the results on a node."),
+        V(
+            "DMS_RESULTS_KEPT_MAX_BYTES",
+            "The total size of a site's [stored results](files.md#how-long-results-stay).",
+        ),
         V("DMS_LOG_MAX_BYTES", "The size of the [log](logs.md#log-retention-and-size) of one attempt."),
         V("DMS_LOG_KEPT_MAX_BYTES", "The total size of the stored logs on a node."),
         V("DMS_IMAGES_MAX_BYTES", "The total size of the container images in use on a node."),
@@ -318,7 +321,7 @@ GROUPS: dict[str, list[Variable]] = {
             "How long [ended deployments](../operating/retention.md) are kept. `0` keeps them until "
             "somebody deletes them.",
         ),
-        V("DMS_LOG_KEPT_S", "How long the logs and results of ended deployments are kept."),
+        V("DMS_LOG_KEPT_S", "How long the logs and the downloaded results of ended deployments are kept."),
         V("DMS_SCHEDULE_RUNS_KEPT", "How many runs of a [schedule](schedules.md#runs) are kept."),
         V("DMS_FILES_KEPT_S", "How long unused uploads are kept."),
         V("DMS_JOB_CACHE_KEPT_S", "How long an unused [cache of jobs](job-cache.md) is kept."),

@@ -21,6 +21,7 @@ from deployments.rules.events import EventKind
 from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
+from deployments.storage.results.retention import is_handed_over
 from dmsweb.backup.contents import BackupOmission
 from node.backup.selectors import list_unfinished_backup_runs
 from node.backup.services import read_site_did_column
@@ -171,7 +172,7 @@ def _mark_results(homes: Sequence[Path]) -> None:
         is_here = digest and any(
             store.list_bundle_files(digest) or _is_stored(store, digest) for store in stores
         )
-        if is_here or not any(version.places) or measure_archives(allocation):
+        if is_here or not any(version.places) or is_handed_over(version) or measure_archives(allocation):
             continue
         ended_at = allocation.end_known_at or timezone.now()
         may_come_again = timezone.now() - ended_at < timedelta(seconds=NUMBERS.results_late_s)

@@ -73,6 +73,8 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/ensemble/{id}/report"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Wanted: ...
     @overload
+    def __call__(self, path: Literal["/dms/ensemble/{id}/results/release"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ReleaseResponse: ...
+    @overload
     def __call__(self, path: Literal["/dms/ensemble/{id}/secrets"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> AllocationSecretsResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/firewall/accept", "/dms/firewall/set", "/dms/firewall/status"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> FirewallResponse: ...
@@ -464,6 +466,8 @@ class Helper(Protocol):
     def __call__(self, session: object, path: Literal["/dms/ensemble/{id}/allocation/stats", "/dms/node/allocation/inbox/stats"], payload: Mapping[str, object], *, yes: bool = ...) -> Usage: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/ensemble/{id}/report"], payload: Mapping[str, object], *, yes: bool = ...) -> Wanted: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/ensemble/{id}/results/release"], payload: Mapping[str, object], *, yes: bool = ...) -> ReleaseResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/ensemble/{id}/secrets"], payload: Mapping[str, object], *, yes: bool = ...) -> AllocationSecretsResponse: ...
     @overload
@@ -1081,7 +1085,7 @@ Dataset = TypedDict("Dataset", {"id": int, "name": str, "version": int, "owner_n
 DatasetItem = TypedDict("DatasetItem", {"ID": int, "Name": str, "Version": int, "OwnerName": str, "State": str, "Note": str, "SizeBytes": int, "Team": str, "Site": bool, "LentMachines": bool, "Copies": list[str], "CreatedAt": str})
 DatasetListResponse = TypedDict("DatasetListResponse", {"Datasets": list[DatasetItem], "Total": int})
 Declared = TypedDict("Declared", {"Deployment": str, "Allocation": str, "Path": str})
-DeleteResponse = TypedDict("DeleteResponse", {"OK": bool, "ID": str, "Volumes": list[str], "ItsVolumes": NotRequired[list[VolumeLeft]], "OneOffs": NotRequired[list[str]], "KeptContainers": NotRequired[list[str]], "RemainingVolumes": NotRequired[list[str]], "Error": str})
+DeleteResponse = TypedDict("DeleteResponse", {"OK": bool, "ID": str, "Volumes": list[str], "ItsVolumes": NotRequired[list[VolumeLeft]], "OneOffs": NotRequired[list[str]], "KeptContainers": NotRequired[list[str]], "RemainingVolumes": NotRequired[list[str]], "UnfetchedResults": NotRequired[str], "Error": str})
 DeliverResponse = TypedDict("DeliverResponse", {"Address": str, "Reply": Any})
 DeliveryEntry = TypedDict("DeliveryEntry", {"ID": int, "MessageID": str, "Channel": str, "Title": str, "State": str, "Tries": int, "Answer": str, "TriedAt": NotRequired[str], "DueAt": NotRequired[str]})
 DeliveryListResponse = TypedDict("DeliveryListResponse", {"Deliveries": list[DeliveryEntry], "Total": int})
@@ -1159,7 +1163,7 @@ InvitationListResponse = TypedDict("InvitationListResponse", {"Invitations": lis
 InviteEndResponse = TypedDict("InviteEndResponse", {"ID": int, "State": str})
 InvokeResponse = TypedDict("InvokeResponse", {"DID": str, "Address": str, "RTT": float, "Payload": Any})
 Item = TypedDict("Item", {"name": str, "fate": str, "members": list[Member], "causes": list[str], "gap": str, "hint": str})
-Job = TypedDict("Job", {"deployment": str, "site": str, "person_name": NotRequired[str], "epoch": int, "generation": NotRequired[int], "committed_until": NotRequired[str | None], "lease_s": NotRequired[float], "offline_limit_s": NotRequired[float | None], "budget_s": NotRequired[float | None], "lapsed": NotRequired[bool], "sequence": NotRequired[int], "over": NotRequired[bool], "confirmed_at": NotRequired[str], "tries": NotRequired[int], "trouble": NotRequired[str], "plan_fault": NotRequired[str], "next_at": NotRequired[str]})
+Job = TypedDict("Job", {"deployment": str, "site": str, "person_name": NotRequired[str], "epoch": int, "generation": NotRequired[int], "committed_until": NotRequired[str | None], "lease_s": NotRequired[float], "offline_limit_s": NotRequired[float | None], "budget_s": NotRequired[float | None], "lapsed": NotRequired[bool], "sequence": NotRequired[int], "over": NotRequired[bool], "confirmed_at": NotRequired[str], "tries": NotRequired[int], "trouble": NotRequired[str], "plan_fault": NotRequired[str], "next_at": NotRequired[str], "is_deleted": NotRequired[bool]})
 JobCost = TypedDict("JobCost", {"amount": str, "currency": str, "words": str})
 JobGpuUse = TypedDict("JobGpuUse", {"index": int | None, "model": str, "busy_percent": float | None, "memory": ByteUse | None, "includes_other_programs": bool})
 JobMetrics = TypedDict("JobMetrics", {"curves": list[Curve], "files": list[str], "changed_at": str | None, "notes": list[str], "is_reading": bool})
@@ -1170,7 +1174,7 @@ JobUse = TypedDict("JobUse", {"gpus": list[JobGpuUse], "memory": ByteUse | None,
 JoinResponse = TypedDict("JoinResponse", {"DID": str, "Name": str, "Addresses": list[str], "HasEndpoint": bool, "ExpiresAt": str, "Until": str, "We": list[Given], "They": list[Given], "Shared": bool, "NeedsOnboarding": bool, "Clock": NotRequired[str], "Warnings": NotRequired[list[str]]})
 LeaveResponse = TypedDict("LeaveResponse", {"ID": str, "Name": str})
 LedgerDocument = TypedDict("LedgerDocument", {"onboarded": ResourcesView, "allocated": ResourcesView, "committed": ResourcesView, "volumes": ResourcesView, "images": ResourcesView, "kept_containers": ResourcesView, "guest_results": ResourcesView, "free": ResourcesView, "used_by_others": ResourcesView})
-Leftovers = TypedDict("Leftovers", {"Site": str, "DID": str, "Deployments": list[str], "Volumes": list[str], "Images": list[str]})
+Leftovers = TypedDict("Leftovers", {"Site": str, "DID": str, "Deployments": list[str], "UnfetchedResults": str, "Volumes": list[str], "Images": list[str]})
 LendingResponse = TypedDict("LendingResponse", {"Paused": bool, "PausedBy": NotRequired[str], "PausedAt": NotRequired[str], "PausedUntil": NotRequired[str], "TakenBack": bool, "Sites": list[str], "Machines": list[LentMachine], "Work": list[LentWork], "Sleeping": list[SleepingWork], "Disk": list[SiteDisk]})
 LentMachine = TypedDict("LentMachine", {"ID": str, "Name": str, "Price": str, "Draining": bool, "Interruptible": bool, "Pause": str, "Offered": Amount, "Lent": Amount, "Own": Amount})
 LentWork = TypedDict("LentWork", {"ID": str, "Name": str, "Services": list[str], "Status": str, "Site": str, "Person": str, "Machine": str, "Size": Amount, "Since": str})
@@ -1301,7 +1305,7 @@ PreviousJobResponse = TypedDict("PreviousJobResponse", {"ID": str, "Version": in
 PriceResponse = TypedDict("PriceResponse", {"Limit": dict[str, str], "Price": TotalDocument, "Ask": str})
 ProblemDocument = TypedDict("ProblemDocument", {"type": NotRequired[str], "title": NotRequired[str], "status": NotRequired[int], "detail": NotRequired[str], "hint": NotRequired[str], "errors": NotRequired[list[ReasonDocument]]})
 Progress = TypedDict("Progress", {"at": str, "description": str, "done": float, "total": float | None, "percent": int | None, "unit": str, "rate_per_s": float | None, "elapsed_s": int, "remaining_s": int | None, "postfix": str, "words": str})
-PruneResponse = TypedDict("PruneResponse", {"OK": bool, "Deployments": list[str], "Names": dict[str, str], "Total": int, "Volumes": list[str], "Error": str})
+PruneResponse = TypedDict("PruneResponse", {"OK": bool, "Deployments": list[str], "Names": dict[str, str], "Total": int, "Volumes": list[str], "Unfetched": NotRequired[dict[str, str]], "Error": str})
 PublicPort = TypedDict("PublicPort", {"allocation": str, "port": int, "access": str, "web_name": str, "domain": str, "link_ends_at": str | None, "words": str})
 PublishResponse = TypedDict("PublishResponse", {"Access": str, "LinkEndsAt": str, "Path": str, "WebName": str, "WebDomain": str, "Domain": str, "Warning": str})
 QueueEntry = TypedDict("QueueEntry", {"Place": int, "Why": str, "Since": str, "ID": str, "Name": str, "Owner": str, "Team": str, "Reason": str, "ReasonCode": NotRequired[str], "ReasonFields": NotRequired[dict[str, Any]], "Needs": str})
@@ -1319,6 +1323,7 @@ Receiving = TypedDict("Receiving", {"Whole": bool})
 RecordDocument = TypedDict("RecordDocument", {"did": NotRequired[DidObject], "name": NotRequired[str], "peers": NotRequired[dict[str, str]], "addresses": NotRequired[list[str]], "issued": NotRequired[int], "exp": NotRequired[int], "tls": NotRequired[str], "sig": NotRequired[str]})
 RefusalBody = TypedDict("RefusalBody", {"EnsembleID": NotRequired[str], "NodeID": NotRequired[str], "Peer": NotRequired[str], "Location": NotRequired[dict[str, str]], "Handle": NotRequired[HandleDocument], "Signature": NotRequired[str], "Nonce": NotRequired[int], "Reasons": NotRequired[list[Reason]]})
 RegisteredBidsResponse = TypedDict("RegisteredBidsResponse", {"Bids": list[BidEntry]})
+ReleaseResponse = TypedDict("ReleaseResponse", {"OK": bool})
 RemoteDone = TypedDict("RemoteDone", {"OK": bool})
 RepositoryResponse = TypedDict("RepositoryResponse", {"Bundle": str, "Type": str, "Entries": int, "Bytes": int, "Commit": str, "LeftOut": list[str]})
 RequestDocument = TypedDict("RequestDocument", {"ID": NotRequired[str], "Nonce": NotRequired[int], "Request": NotRequired[list[AskedVersion]], "PeerExclusion": NotRequired[list[str]], "Price": NotRequired[str]})
@@ -1360,7 +1365,7 @@ SecretUser = TypedDict("SecretUser", {"ID": str, "Name": str, "Kind": str})
 ServiceTokenEntry = TypedDict("ServiceTokenEntry", {"Key": str, "Name": str, "Service": str, "Port": int, "CreatedBy": str, "ExpiresAt": str})
 ServiceTokenNewResponse = TypedDict("ServiceTokenNewResponse", {"Key": str, "Name": str, "Service": str, "Port": int, "CreatedBy": str, "ExpiresAt": str, "Token": str, "Header": str, "WebName": str, "WebDomain": str})
 ServiceTokens = TypedDict("ServiceTokens", {"Tokens": list[ServiceTokenEntry]})
-Share = TypedDict("Share", {"id": int, "site_name": str, "nodes": dict[str, str], "ports": dict[str, list[dict[str, Any]]], "host": str, "site": str, "epoch": int, "state": NotRequired[str], "generation": NotRequired[int], "observed_generation": NotRequired[int], "plan_generation": NotRequired[int], "refused_at": NotRequired[str | None], "problem": NotRequired[ProblemDocument], "trouble": NotRequired[str], "tries": NotRequired[int], "sequence": NotRequired[int], "next_at": NotRequired[str], "heard_at": NotRequired[str], "lost_at": NotRequired[str | None], "left_at": NotRequired[str | None], "offline_limit_s": NotRequired[float | None], "stop_asked_at": NotRequired[str | None], "created_at": str, "deployment": str})
+Share = TypedDict("Share", {"id": int, "site_name": str, "nodes": dict[str, str], "ports": dict[str, list[dict[str, Any]]], "host": str, "site": str, "epoch": int, "state": NotRequired[str], "generation": NotRequired[int], "observed_generation": NotRequired[int], "plan_generation": NotRequired[int], "refused_at": NotRequired[str | None], "problem": NotRequired[ProblemDocument], "trouble": NotRequired[str], "tries": NotRequired[int], "sequence": NotRequired[int], "next_at": NotRequired[str], "heard_at": NotRequired[str], "lost_at": NotRequired[str | None], "left_at": NotRequired[str | None], "offline_limit_s": NotRequired[float | None], "stop_asked_at": NotRequired[str | None], "former_addresses": NotRequired[Any | None], "created_at": str, "deployment": str})
 ShareResponse = TypedDict("ShareResponse", {"ID": str, "Shared": list[PartyEntry]})
 Signature = TypedDict("Signature", {"did": str, "signature": str})
 SignedStatement = TypedDict("SignedStatement", {"signatures": list[Signature], "acts": list[Act], "digest": str, "statement": Body})
@@ -1430,7 +1435,7 @@ VolumeBackupItem = TypedDict("VolumeBackupItem", {"ID": int, "Name": str, "Node"
 VolumeBackupState = TypedDict("VolumeBackupState", {"ID": int, "Name": str, "Saving": bool, "Fault": str, "LeftOutBy": str, "Impossible": str, "Newest": NotRequired[int], "Incomplete": NotRequired[str]})
 VolumeBackupStates = TypedDict("VolumeBackupStates", {"Volumes": list[VolumeBackupState]})
 VolumeBackupsResponse = TypedDict("VolumeBackupsResponse", {"Backups": list[VolumeBackupItem], "Total": int})
-VolumeDeleteResponse = TypedDict("VolumeDeleteResponse", {"OK": bool, "Name": str, "Node": str, "UsedBytes": int})
+VolumeDeleteResponse = TypedDict("VolumeDeleteResponse", {"OK": bool, "Name": str, "Node": str, "UsedBytes": int, "KeepsResults": NotRequired[bool]})
 VolumeFilesResponse = TypedDict("VolumeFilesResponse", {"Ticket": str, "Path": str, "ExpiresAt": str})
 VolumeInfoResponse = TypedDict("VolumeInfoResponse", {"ID": int, "Name": str, "Node": str, "Peer": str, "Site": str, "Unnamed": NotRequired[Declared], "Missing": bool, "HalfMade": bool, "Disputed": bool, "Owner": str, "OwnerName": str, "Team": str, "UsedBytes": int, "MeasuredAt": NotRequired[str], "MountedAt": NotRequired[str], "CreatedAt": str, "MountedBy": list[str], "Later": list[str], "Others": int, "Mounts": list[VolumeMount], "QuotaUsedBytes": int, "QuotaBytes": NotRequired[int]})
 VolumeItem = TypedDict("VolumeItem", {"ID": int, "Name": str, "Node": str, "Peer": str, "Site": str, "Unnamed": NotRequired[Declared], "Missing": bool, "HalfMade": bool, "Disputed": bool, "Owner": str, "OwnerName": str, "Team": str, "UsedBytes": int, "MeasuredAt": NotRequired[str], "MountedAt": NotRequired[str], "CreatedAt": str, "MountedBy": list[str], "Later": list[str], "Others": int})

@@ -22,7 +22,7 @@ from dmsweb.request_threads import limit_database_requests, run_in_request_threa
 from dmsweb.sockets.urls import peer_site_urlpatterns
 from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope
-from node.peers.exclusions import describe_block
+from node.peers.exclusions import describe_block, is_allowed_without_agreement
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.services.hello import HELLO
 from node.peers.services.invitations import ACCEPT
@@ -88,7 +88,7 @@ def _build_response(method: str, path: str, body: bytes, sender: str) -> tuple[i
 
 
 def _require_allowed_for_unknown_key(envelope: Envelope) -> None:
-    if envelope.behavior in (ACCEPT, HELLO):
+    if envelope.behavior in (ACCEPT, HELLO) or is_allowed_without_agreement(envelope):
         return
     if describe_block(envelope.sender.did) or envelope.sender.did in get_site_context().ended:
         return  # the dispatcher refuses it, with the signed reason on which the other site acts

@@ -56,7 +56,7 @@ from node.cap.presented_tokens import PresentedTokenRecorder
 from node.logger.rules import context
 from node.logger.rules.spans import carried
 from node.models import Node
-from node.peers.exclusions import refuse_blocked_sender, refuse_ended_sender
+from node.peers.exclusions import is_allowed_without_agreement, refuse_blocked_sender, refuse_ended_sender
 from node.peers.selectors.names import derive_peer_identity_name
 from node.peers.selectors.pools import list_common_pools
 from node.selectors import get_site_node
@@ -191,7 +191,10 @@ class Actor:
         """Check that the sender may invoke the behavior, and return a callable that runs it."""
         now_ns = self._clock()
         context = selectors.get_site_context()
-        refuse_ended_sender(envelope, context.ended)
+        # Another inbox may turn the message into one for another behavior.
+        needs_token = envelope.to.inbox != self.handle.inbox or not is_allowed_without_agreement(envelope)
+        if needs_token:
+            refuse_ended_sender(envelope, context.ended)
         refuse_blocked_sender(envelope)
         if envelope.behavior.startswith(REPLY_TO):
             envelope.check_expiry(now_ns)
@@ -216,7 +219,13 @@ class Actor:
                 sum(LIMITER.count_active().values()),
                 NUMBERS.public_limit_allow,
             )
-        admitted = self._authorize(envelope, entry, payload, caller, now_ns, context)
+        if needs_token:
+            admitted = self._authorize(envelope, entry, payload, caller, now_ns, context)
+        else:
+            decision = AccessDecision(True, "a site needs no token for the results of its own work")
+            admitted = AuthorizedInvocation(
+                self._get_cached_identity(envelope.sender.id_did), decision, False
+            )
         return partial(self._run_in_mailbox, envelope, entry, payload, admitted, caller, topic, check_sender)
 
     def _validate_topic(self, envelope: Envelope, entry: Behavior) -> str:

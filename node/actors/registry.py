@@ -70,6 +70,8 @@ class Behavior:
     envelope may expire; None: the general limit. `audit`: what the audit log says of a call. `share`: the lowest
     level at which somebody with whom a deployment is shared may call it; without one it is for the owner.
     `repeatable`: a second run does no harm, so a request with an Idempotency-Key runs again after a crash.
+    `outlasts_agreement`: every site that is or was a peer may invoke it without a token, so the handler must check
+    that the request concerns that site's own work.
 
     A path with `{id}` declares the behavior for every ensemble, with a capability for each. `template` is then this
     declared path, and `path` has the id.
@@ -85,6 +87,7 @@ class Behavior:
     audit: Phrase = ""
     share: str = ""
     repeatable: bool = False
+    outlasts_agreement: bool = False
     template: str = ""
 
     @property
@@ -147,6 +150,7 @@ def behavior(
     audit: Phrase = "",
     share: str = "",
     repeatable: bool = False,
+    outlasts_agreement: bool = False,
 ) -> Callable[[Callable[[Call, Request], Response]], Callable[[Call, Request], Response]]:
     """Declare the decorated function as the handler of `path`."""
 
@@ -163,6 +167,7 @@ def behavior(
                 audit=audit,
                 share=share,
                 repeatable=repeatable,
+                outlasts_agreement=outlasts_agreement,
             )
         )
         return handler

@@ -16,6 +16,7 @@ from capabilities.models import Anchor
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT, get_site_context
+from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
 from node.peers.rules.delivery import RefusedThere
@@ -135,6 +136,18 @@ def refuse_ended_sender(envelope: Envelope, ended: frozenset[str]) -> None:
         if did in ended:
             hint = f"ask its people for a new invitation: {DMS} machines invite there"
             raise Refusal(PEER_ENDED_CODE, describe_agreement_end(did), status=403, hint=hint)
+
+
+def is_allowed_without_agreement(envelope: Envelope) -> bool:
+    """Say whether a present or former peer itself invokes a behavior that outlasts the agreement."""
+    entry, did = REGISTRY.get(envelope.behavior), envelope.sender.id_did
+    return (
+        entry is not None
+        and entry.outlasts_agreement
+        and not envelope.broadcast
+        and envelope.sender.did in ("", did)
+        and (did in get_site_context().parted or Peer.objects.filter(did=did).exists())
+    )
 
 
 def require_agreement_not_ended(did: str) -> None:

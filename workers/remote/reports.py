@@ -19,6 +19,7 @@ from deployments.remote.services.grants import grant_ensemble_access
 from deployments.rules.paths import build_ensemble_path
 from node.logger.rules.context import bind_log_ids
 from node.models import Peer
+from node.peers.exclusions import is_agreement_end
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.sending import (
     PeerRequest,
@@ -60,6 +61,8 @@ class OutgoingReport:
         """Store how the sending ended; return whether the orchestrator has answered and still wants the job."""
         if isinstance(end, Refusal):
             reports.record_report_undelivered(self.job, end.detail, timezone.now())
+            if is_agreement_end(end):
+                reports.stop_job_of_ended_site(self.job)
             return False
         try:
             response = parse_site_response(Wanted, end.payload)

@@ -18,7 +18,11 @@ from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part, ResultsVersion
 from deployments.models.allocation import END_KNOWN_AT
-from deployments.remote.services.routing import build_instance_reference, load_allocation_site, route_to_site
+from deployments.remote.services.routing import (
+    build_instance_reference,
+    load_allocation_site,
+    route_to_destination,
+)
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.paths import build_allocation_path
@@ -29,8 +33,8 @@ from deployments.statements.results import ResultsAwaitSpace, ResultsAwaitUpgrad
 from deployments.storage.files.messages import ResultsResponse
 from deployments.storage.results.copies import NO_SPACE, TOO_LARGE, require_copy_space
 from deployments.storage.results.reader import ResultsReader
+from deployments.storage.results.release import require_results_destination
 from deployments.storage.results.versions import record_results
-from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE, enqueue_now
 from workers.remote.logs import is_log_pending
@@ -43,8 +47,9 @@ from workers.storage.results.finding import (
     find_final_results,
     find_version_on_worker,
     has_pending_results,
+    has_results_elsewhere,
 )
-from workers.storage.results.saving import drop_continued_results
+from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.store import open_version
 
 logger = logging.getLogger(__name__)
@@ -81,14 +86,14 @@ def fetch_if_due(allocation_id: str) -> None:
     """Bring the results of an ended allocation here, unless they are here or there are none. The sweep repeats this."""
     rows = Allocation.objects.select_related("node__identity", "deployment", "owner")
     allocation, started_at = rows.filter(pk=allocation_id).first(), time.time()
-    if allocation is None or not has_pending_results(allocation, timezone.now()):
+    if allocation is None or not has_results_elsewhere(allocation):
         return
     try:
         if site := load_allocation_site(allocation):
             _fetch_from_site(allocation, site)
         elif version := find_version_on_worker(allocation):
             _fetch_from_worker(allocation, version)
-        drop_continued_results(allocation, started_at)
+        drop_superseded_versions(allocation, started_at)
     except (Refusal, OSError, ValueError, TypeError) as error:  # the last two for a senseless answer
         logger.info("the results of %s: %s", allocation.pk, error)
         if _is_own_disk_full(error):
@@ -116,13 +121,12 @@ def _fetch_from_site(allocation: Allocation, site: str) -> None:
 
 def request_version(allocation: Allocation, site: str) -> ResultsResponse:
     """Ask the site that ran the allocation which results it has left. Raise Refusal if it does not answer."""
-    if not Peer.objects.filter(did=site).exists():
-        raise Refusal("not_found", "its site is no longer known", status=404)
     part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
     request = build_instance_reference(allocation, part or Part(epoch=0)).wire()
     behavior = build_allocation_path(allocation.deployment_id, "results/version")
     try:
-        response = route_to_site(site, behavior, request, timeout_s=NUMBERS.files_answer_s)
+        to = require_results_destination(allocation)
+        response = route_to_destination(to, behavior, request, timeout_s=NUMBERS.files_answer_s)
     except Refusal as refusal:
         if refusal.code == "not_found":
             return ResultsResponse.from_record(AttemptResults(omissions=(GONE,)), "")

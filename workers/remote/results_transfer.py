@@ -14,7 +14,7 @@ from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FOLDER, LINK, InvalidBundleError
 from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE
 from deployments.storage.results.copies import require_results_size
-from node.models import Peer
+from deployments.storage.results.release import require_results_destination
 from workers.storage.files.fetcher import BundleFetcher
 from workers.storage.files.sources import fetch_chunks_from_site
 from workers.storage.results.snapshots import SiteSnapshots
@@ -49,11 +49,12 @@ class ResultsTransfer:
 
     def run(self, positions: int, stopped: Callable[[], bool] = lambda: False) -> tuple[list[str], int]:
         """Bring the version here. Return its paths of `results`, and the size of its files. Raise Refusal."""
-        BundleFetcher(
-            self._store, self._digest, self, lambda text: None, stopped, self._approve
-        ).fetch_missing(None)
-        # The site's storage may be away, and gets the version later.
-        self._store.commit_bundle(self._digest, uploads=False)
+        with self._store.protect_chunks():
+            BundleFetcher(
+                self._store, self._digest, self, lambda text: None, stopped, self._approve
+            ).fetch_missing(None)
+            # The site's storage may be away, and gets the version later.
+            self._store.commit_bundle(self._digest, uploads=False)
         paths_and_size = self._validate_layout(positions)
         self._store.make_durable(self._digest)
         return paths_and_size
@@ -84,13 +85,12 @@ class ResultsTransfer:
         job = self._job
         if not job.node.site:
             return SiteSnapshots().read_chunks(job, digest, (chunk for group in groups for chunk in group))
-        peer = Peer.objects.filter(did=job.node.site).first()
         part = Part.objects.filter(deployment=job.deployment_id, site=job.node.site).first()
-        if peer is None or part is None:
+        if part is None:
             raise Refusal("not_found", f"the site of {self.name} is no longer known", status=404)
         request = build_instance_reference(job, part).wire() | {"Attempt": job.attempt, "Bundle": digest}
         behavior = build_allocation_path(job.deployment_id, "results/chunks")
-        return fetch_chunks_from_site(peer, behavior, request, groups)
+        return fetch_chunks_from_site(require_results_destination(job), behavior, request, groups)
 
     def _validate_layout(self, positions: int) -> tuple[list[str], int]:
         """Return the paths and the size. Raise InvalidBundleError unless the bundle is a version of so many paths."""

@@ -11,9 +11,9 @@ from websockets.exceptions import ConnectionClosed
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.remote.services.routing import RoutedResponse, route_to_site
+from deployments.remote.services.routing import RoutedResponse, route_to_destination
 from deployments.spec.formats.bundle import decode_chunk_frames
-from node.models import Peer
+from node.peers.services.sending import Destination
 from node.workers.stopping import raise_if_stopping, shut_down_socket_on_stop
 from workers.transport.sockets import SiteSocket
 
@@ -23,9 +23,9 @@ PATH: Final = "/ws/site/download/"
 MESSAGE_BYTES: Final = 1 << 20
 
 
-def request_download_ticket(peer: Peer, behavior: str, request: Mapping[str, object]) -> RoutedResponse:
+def request_download_ticket(to: Destination, behavior: str, request: Mapping[str, object]) -> RoutedResponse:
     """Ask a site for a stream. Raise Refusal if it refuses, or does not answer."""
-    return route_to_site(peer.did, behavior, {**request, "Stream": True}, timeout_s=NUMBERS.files_answer_s)
+    return route_to_destination(to, behavior, {**request, "Stream": True}, timeout_s=NUMBERS.files_answer_s)
 
 
 def read_download(

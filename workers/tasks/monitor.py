@@ -22,6 +22,7 @@ from deployments.lifecycle.notice.health import notify_of_unhealthy_services
 from deployments.lifecycle.notice.limits import notify_of_quota_use, notify_of_runtime_limits
 from deployments.lifecycle.notice.offline import notify_of_offline_machines
 from deployments.remote.selectors import list_sites_with_lost_parts
+from deployments.storage.results.capacity import notify_of_full_store
 from node.actors.nonces import purge_expired_nonces
 from node.alarm import services as alarms
 from node.machine.rules.hardware import GpuUse
@@ -132,6 +133,7 @@ def troubles() -> None:
     notify_of_unhealthy_services(now)
     notify_of_runtime_limits(now)
     notify_of_quota_use(now)
+    notify_of_full_store()
 
 
 @shared_task

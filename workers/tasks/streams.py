@@ -33,6 +33,7 @@ from workers.remote.results_copies import (
     delete_superseded_copies,
     list_due_copies,
 )
+from workers.remote.results_release import release_collected_results
 from workers.remote.samples import RemoteSampler
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively
@@ -71,6 +72,7 @@ def keep_results(allocation_id: str) -> None:
     delete_superseded_copies(allocation_id)
     _wake_array(allocation_id)
     _copy_to_site_storage(allocation_id)
+    release_collected_results(allocation_id)
 
 
 @run_exclusively

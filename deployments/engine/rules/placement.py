@@ -218,7 +218,7 @@ def find_enqueue_action(facts: DeploymentFacts, unplaced: RoundFailed, now: date
     reason = build_queue_reason(unplaced.lines)
     if unplaced.outage:
         return Enqueue(reason, unplaced.lines, NUMBERS.executor_outage_s)
-    if unplaced.may_wait and (facts.queue_wanted or facts.queued):
+    if unplaced.awaits_owner or (unplaced.may_wait and (facts.queue_wanted or facts.queued)):
         return Enqueue(reason, unplaced.lines)
     if unplaced.eviction_s:
         return Enqueue(reason, unplaced.lines, unplaced.eviction_s)

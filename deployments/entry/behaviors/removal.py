@@ -19,6 +19,7 @@ from deployments.selectors import (
     visible_to,
 )
 from deployments.services.series import build_array_task_filter, require_not_array_task
+from deployments.storage.results.retention import build_only_copy_filter, describe_unfetched_results
 from deployments.storage.volume.leftovers import DELETE, delete_leftover_volume, list_leftover_volumes
 from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.actors.idempotency import record_affected_work, recovers
@@ -68,6 +69,9 @@ class DeleteResponse(Message):
     remaining_volumes: list[str] | None = Field(
         None, alias="RemainingVolumes", description="Without WithVolumes: its named volumes, which stay."
     )
+    unfetched_results: str | None = Field(
+        None, alias="UnfetchedResults", description="With DryRun: its results that were never downloaded."
+    )
     error: str = Field("", alias="Error")
 
 
@@ -100,6 +104,11 @@ class PruneResponse(Message):
         alias="Volumes",
         description="The unnamed volumes that go with them, at most 1000.",
     )
+    unfetched: dict[str, str] | None = Field(
+        None,
+        alias="Unfetched",
+        description="The names, by id, of at most 1000 that stay because their results were never downloaded.",
+    )
     error: str = Field("", alias="Error")
 
 
@@ -127,7 +136,10 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     remaining = [] if request.with_volumes else _list_named_volumes(deployment, call)
     kept = KeptContainer.objects.filter(deployment_id=deployment.pk).values("allocation_id")
     containers = sorted(deployment.instances.filter(pk__in=kept).values_list("name", flat=True))
-    if not request.dry_run:
+    unfetched = ""
+    if request.dry_run:
+        unfetched = describe_unfetched_results(Deployment.objects.filter(pk__in=[deployment.pk, *one_offs]))
+    else:
         with transaction.atomic():
             record_affected_work(deployment.pk)
             _require_ended(deployment)
@@ -150,6 +162,7 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         one_offs=one_offs or None,
         kept_containers=containers or None,
         remaining_volumes=remaining or None,
+        unfetched_results=unfetched or None,
     )
 
 
@@ -190,7 +203,10 @@ def _require_ended(deployment: Deployment) -> None:
     audit="delete ended deployments",
 )
 def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
-    """Delete the deployments that ended before a time, or all that have ended; a tombstone of each allocation stays."""
+    """Delete the deployments that ended before a time, or all that have ended; a tombstone of each allocation stays.
+
+    A deployment with results that were never downloaded stays.
+    """
     if bool(request.before) == request.all:
         raise Refusal(
             "invalid_request",
@@ -210,8 +226,17 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
         rows = rows.filter(owner=call.invoker)
     if request.before:
         rows = rows.filter(completed_at__lt=parse_time_or_span("Before", request.before, call.now))
+    spared = rows.filter(build_only_copy_filter()).order_by("completed_at", "pk").values_list("pk", "name")
+    unfetched = dict(spared[:SHOWN])
+    rows = rows.exclude(build_only_copy_filter())
     named = list(rows.order_by("completed_at", "pk").values_list("pk", "name"))
     keys = [key for key, _ in named]
     volumes = list_cascading_volumes(rows)[:SHOWN]
     total = len(keys) if request.dry_run else delete_ended_deployments(keys, actor=call.invoker.did)
-    return PruneResponse(deployments=keys[:SHOWN], names=dict(named[:SHOWN]), total=total, volumes=volumes)
+    return PruneResponse(
+        deployments=keys[:SHOWN],
+        names=dict(named[:SHOWN]),
+        total=total,
+        volumes=volumes,
+        unfetched=unfetched or None,
+    )

@@ -49,7 +49,19 @@ class ResultsVersion(models.Model):
     fetched_at = models.DateTimeField(
         null=True,
         blank=True,
-        help_text="When all files had been downloaded. Empty while nobody has them all.",
+        help_text="When the owner had all files: the person, or the site of a guest. Empty until then.",
+    )
+    is_collected = models.BooleanField(
+        "collected",
+        default=False,
+        db_default=False,
+        help_text="The host node has the files, and the machine that ran the job may free them.",
+    )
+    is_superseded = models.BooleanField(
+        "superseded",
+        default=False,
+        db_default=False,
+        help_text="A later attempt has continued these results, or has replaced them after an automatic restart.",
     )
 
     class Meta:

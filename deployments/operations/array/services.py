@@ -10,6 +10,7 @@ from typing import Final
 
 from django.db import transaction
 from django.db.models import Count, Q, Sum
+from django.db.models.functions import Substr
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -23,7 +24,7 @@ from deployments.lifecycle.chain.selectors import list_open_waits
 from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
 from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
 from deployments.messages import After
-from deployments.models import Array, ArrayTask, Deployment
+from deployments.models import ARRAY_SERIES_PREFIX, Array, ArrayTask, Deployment
 from deployments.operations.array.rules.tasks import ArrayTaskSet, require_only_tasks
 from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.placement.bids.services.bidding import compute_demand
@@ -40,6 +41,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.arrays import ArrayCancelled, ArrayStoringTasks
 from deployments.statements.requests import StoppedWithArray
 from deployments.storage.dataset.selectors import pin_dataset_versions
+from deployments.storage.results.retention import build_only_copy_filter
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.services import require_deployable, resolve_deadline_s
@@ -257,10 +259,12 @@ def delete_array(array: Array, *, actor: str) -> None:
 
 
 def prune_old_arrays(now: datetime) -> int:
-    """Delete the arrays that ended long ago; return their number."""
+    """Delete the arrays that ended long ago, unless they have the only copy of results; return their number."""
     if not NUMBERS.deployment_kept_s:
         return 0
     expired = Array.objects.filter(ended_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s))
+    needed = Deployment.objects.filter(build_only_copy_filter(), series__startswith=ARRAY_SERIES_PREFIX)
+    expired = expired.exclude(pk__in=needed.values(array_id=Substr("series", len(ARRAY_SERIES_PREFIX) + 1)))
     # `prune_old_deployments` then finds their deployments, which are at least as old.
     return expired.delete()[1].get("deployments.Array", 0)
 

@@ -38,6 +38,8 @@ from deployments.rules import states
 from deployments.services.series import build_array_task_filter
 from deployments.services.sleep import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change
+from deployments.storage.results.release import announce_deletion
+from deployments.storage.results.retention import build_only_copy_filter
 from deployments.storage.volume.unnamed import delete_abandoned_volumes
 from node.hosts.selectors import get_leader_node
 from node.machine.services.kept_containers import remove_kept_containers
@@ -56,7 +58,7 @@ def delete_ended_deployments(keys: Iterable[str], *, actor: str) -> int:
 
 
 def prune_old_deployments(now: datetime) -> int:
-    """Delete the deployments that ended long ago; return their number."""
+    """Delete the deployments that ended long ago, unless they have the only copy of results; return their number."""
     if not NUMBERS.deployment_kept_s:
         return 0
     expired = Deployment.objects.filter(
@@ -64,7 +66,7 @@ def prune_old_deployments(now: datetime) -> int:
         status__in=states.TERMINAL,
         delete_wanted=False,
         completed_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s),
-    ).exclude(build_array_task_filter())
+    ).exclude(build_array_task_filter() | build_only_copy_filter())
     return delete_ended_deployments(list(expired.values_list("pk", flat=True)), actor="")
 
 
@@ -82,6 +84,7 @@ def _mark_deleted(keys: list[str], actor: str) -> int:
             rows, timezone.now()
         )  # it finds paused jobs by the mark that `clear_pause_marks` takes away
         clear_pause_marks(rows)
+        announce_deletion(rows)
         started = Allocation.objects.filter(START_REQUESTED, deployment__in=rows)
         AllocationTombstone.objects.bulk_create(
             [

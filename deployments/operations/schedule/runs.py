@@ -30,6 +30,7 @@ from deployments.spec.ensemble.model import IfRunning
 from deployments.spec.ensemble.parts import add_default_environment
 from deployments.statements.requests import ReplacedByNextRun
 from deployments.statements.schedule_runs import RunSuperseded
+from deployments.storage.results.retention import build_only_copy_filter
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile
 from node.periodic.rules import Recurrence
@@ -160,7 +161,8 @@ def _inject_due_time(submitted: SubmittedFile, due_at: datetime) -> SubmittedFil
 def prune_schedule_runs(schedule: Schedule) -> int:
     """Delete the older runs of a schedule with their deployments; return their number.
 
-    Those without a deployment are counted apart, so that many skipped runs push out no log.
+    Those without a deployment are counted apart, so that many skipped runs push out no log. A run stays while it
+    has the only copy of results.
     """
     finished = schedule.runs.exclude(state=RunState.WAITING).values_list("pk", flat=True)
     started = Q(state=RunState.STARTED)
@@ -170,6 +172,8 @@ def prune_schedule_runs(schedule: Schedule) -> int:
     rows = schedule.runs.filter(pk__in=old).exclude(
         deployment__series=schedule.series, deployment__status__in=states.UNFINISHED
     )
+    needed = Deployment.objects.filter(build_only_copy_filter(), series=schedule.series)
+    rows = rows.exclude(deployment__in=list(needed.values_list("pk", flat=True)))
     deployments = Deployment.objects.filter(series=schedule.series, pk__in=rows.values("deployment"))
     delete_ended_deployments(list(deployments.values_list("pk", flat=True)), actor="")
     return rows.delete()[0]

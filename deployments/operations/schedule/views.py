@@ -13,6 +13,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment
 from deployments.operations.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.operations.schedule.entries import ALL_RUNS, serialize_schedules
 from deployments.operations.schedule.rules import CHOICES, format_times_in_zone
@@ -21,7 +22,8 @@ from deployments.operations.schedule.selectors import (
     list_schedules,
     schedules_visible_to,
 )
-from deployments.rules.states import RunState
+from deployments.rules.states import TERMINAL, RunState
+from deployments.storage.results.retention import describe_unfetched_results
 from node.actors.invocation import can_invoke
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.pages.storage_lists import PAGE_ROWS
@@ -79,6 +81,9 @@ def _render_page(request: HttpRequest, pk: str, error: Refusal | None = None) ->
             for action, path in paths.items()
         },
         "editable": row.owner_id == identity.pk and not (row.service_id or row.one_off),
+        "unfetched_results": describe_unfetched_results(
+            Deployment.objects.filter(series=row.series, status__in=TERMINAL)
+        ),
         "choices": CHOICES,
         "options": request.POST if error else entry,
         "fault": error,

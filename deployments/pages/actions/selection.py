@@ -14,6 +14,7 @@ from deployments.pages.arrays.lines import list_array_lines
 from deployments.pages.listing import select_list_columns
 from deployments.rules import states
 from deployments.selectors import describe_access_denial, list_deployments
+from deployments.storage.results.retention import build_only_copy_filter, describe_unfetched_results
 from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.actors.invocation import can_invoke
 from node.models import KeptContainer
@@ -74,7 +75,15 @@ def _list_deletion_warnings(identity: Identity, keys: Set[str]) -> list[str]:
     keeping = deployments.filter(pk__in=KeptContainer.objects.values("deployment_id")).values_list(
         "name", flat=True
     )
+    unfetched = [
+        (deployment.name, describe_unfetched_results(deployments.filter(pk=deployment.pk)))
+        for deployment in deployments.filter(build_only_copy_filter()).only("name")
+    ] + [
+        (array.name, describe_unfetched_results(Deployment.objects.filter(series=array.series)))
+        for array in Array.objects.filter(pk__in=keys).only("name")
+    ]
     return [
+        *(f"{name} loses {results}" for name, results in unfetched if results),
         *(f"what {name} wrote outside volumes is deleted" for name in keeping),
         *(
             f"the unnamed volume {name} is deleted with its files"

@@ -21,7 +21,7 @@ from deployments.access.exec.services import EXEC
 from deployments.lifecycle.allocation.logs import LOGS
 from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
 from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.models import Array
+from deployments.models import Array, Deployment
 from deployments.operations.array.services import mark_array_watched
 from deployments.pages.arrays.lines import list_array_lines
 from deployments.pages.arrays.rerun import build_rerun_request
@@ -32,6 +32,7 @@ from deployments.pages.pipeline import load_pipeline
 from deployments.placement.consent.rules import CONSENT_NEEDED
 from deployments.placement.consent.views import accept_posted_sites
 from deployments.spec.ensemble.document import deserialize_ensemble
+from deployments.storage.results.retention import describe_unfetched_results
 from node.actors.invocation import can_invoke
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -77,6 +78,8 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
             for key, behavior_path in PATHS.items()
         },
         "has_results": any(spec.results for spec in specs),
+        "unfetched_results": array_row.ended
+        and describe_unfetched_results(Deployment.objects.filter(series=array_row.series)),
         "workloads": [(spec, shlex.join((*spec.workload.entrypoint, *spec.workload.cmd))) for spec in specs],
         "pipeline": load_pipeline(identity, array_row.pk),
         "may_rerun": array_row.owner_id == identity.pk and can_invoke(identity, ARRAY_NEW),

@@ -14,6 +14,7 @@ from deployments.remote.lending.messages import Leftovers
 from deployments.rules import states
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.image.selectors import list_container_image_executors, list_instance_images
+from deployments.storage.results.retention import describe_unfetched_results
 from deployments.storage.volume.removal import DISK_CLEANUP_TASK
 from node.hosts.selectors import get_leader_node
 from node.image.rules import resolve_image_ids
@@ -80,6 +81,7 @@ def describe_leftovers(site: Identity) -> Leftovers:
         site=str(site),
         did=site.did,
         deployments=sorted(_list_deployments(site).values_list("name", flat=True)),
+        unfetched_results=describe_unfetched_results(_list_deployments(site)),
         volumes=[split_person_key(volume.name)[0] for volume in volumes],
         images=[str(image) for image in _list_images(site) if _find_other_user(image) is None],
     )

@@ -113,6 +113,11 @@ class Leftovers(Message):
     site: str = Field(alias="Site")
     did: str = Field(alias="DID")
     deployments: list[str] = Field(alias="Deployments", description="With results, logs and kept containers.")
+    unfetched_results: str = Field(
+        "",
+        alias="UnfetchedResults",
+        description="Those of which that site has no copy; empty if there are none.",
+    )
     volumes: list[str] = Field(alias="Volumes")
     images: list[str] = Field(alias="Images", description="Those that nobody else uses.")
 

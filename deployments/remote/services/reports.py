@@ -26,6 +26,7 @@ from deployments.remote.services.jobs import list_reportable_instances, request_
 from deployments.rules import states
 from deployments.rules.pins import load_pins
 from deployments.rules.states import Desired, Interruption
+from deployments.statements.absences import SiteAgreementEnded
 from deployments.statements.requests import NoLongerWanted
 
 Status = Allocation.Status
@@ -190,3 +191,10 @@ def record_report_undelivered(job: Job, reason: str, now: datetime) -> None:
     Job.objects.filter(pk=job.pk).update(
         tries=job.tries + 1, trouble=reason[:500], next_at=now + timedelta(seconds=pause_s)
     )
+
+
+@transaction.atomic
+def stop_job_of_ended_site(job: Job) -> None:
+    """Stop a job whose own site has ended the agreement. That site then fetches its last results."""
+    if deployment := Deployment.objects.select_for_update(no_key=True).filter(pk=job.pk).first():
+        request_job_stop(deployment, SiteAgreementEnded(str(deployment.owner)))

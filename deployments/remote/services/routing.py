@@ -24,7 +24,7 @@ from node.peers.rules.addresses import append_certificate_pin
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.multiaddr import get_transport_name, is_multiaddr
 from node.peers.selectors.names import get_site_name
-from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.peers.services.sending import Destination, build_peer_destination, invoke_peer
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,13 @@ def route_to_site(
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Unreachable("address", f"{site} is no longer a known site")
-    to = build_peer_destination(peer)
+    return route_to_destination(build_peer_destination(peer), behavior, request, timeout_s=timeout_s)
+
+
+def route_to_destination(
+    to: Destination, behavior: str, request: Payload, *, timeout_s: float
+) -> RoutedResponse:
+    """Send a request to the addresses of a site; see `route_to_allocation`."""
     response = invoke_peer(to, behavior, request, timeout_s=timeout_s, rounds=2)
     addresses = dict.fromkeys((response.address, *to.addresses))
     places = tuple(

@@ -29,6 +29,8 @@ from deployments.storage.files.messages import (
     MissingParts,
     PartNames,
     Parts,
+    ReleaseRequest,
+    ReleaseResponse,
     ResultsResponse,
     SnapshotPartsRequest,
     SnapshotRequest,
@@ -48,6 +50,7 @@ from deployments.storage.files.site_downloads import (
     read_bundle_chunks,
 )
 from deployments.storage.results.copies import require_snapshot_access
+from deployments.storage.results.release import build_release_path, release_guest_results
 from deployments.storage.results.versions import load_recorded_results
 from node.actors.registry import Call, behavior
 
@@ -96,7 +99,12 @@ def _build_parts_response(chunks: Iterable[bytes]) -> Parts:
     return Parts(chunks=encoded)
 
 
-@behavior(build_allocation_path("{id}", "results/version"), request=OfAllocation, response=ResultsResponse)
+@behavior(
+    build_allocation_path("{id}", "results/version"),
+    request=OfAllocation,
+    response=ResultsResponse,
+    outlasts_agreement=True,
+)
 def allocation_results_version(call: Call, request: OfAllocation) -> ResultsResponse:
     """Return which results an ended allocation has left. Its orchestrator then fetches the chunks that it lacks."""
     allocation = get_job_instance(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
@@ -125,7 +133,12 @@ def allocation_results_snapshot(call: Call, request: SnapshotRequest) -> Snapsho
     return get_snapshot_source().request(allocation, request.round_id)
 
 
-@behavior(build_allocation_path("{id}", "results/chunks"), request=SnapshotPartsRequest, response=Parts)
+@behavior(
+    build_allocation_path("{id}", "results/chunks"),
+    request=SnapshotPartsRequest,
+    response=Parts,
+    outlasts_agreement=True,
+)
 def allocation_results_chunks(call: Call, request: SnapshotPartsRequest) -> Parts:
     """Return chunks of a version of an allocation's results to its orchestrator; as many as fit into a message."""
     download = ResultsDownload(
@@ -139,3 +152,12 @@ def allocation_results_chunks(call: Call, request: SnapshotPartsRequest) -> Part
     )
     GuestRateLimit(allocation.node_id, call.invoker).delay_response(sum(map(len, response.chunks)))
     return response
+
+
+@behavior(
+    build_release_path("{id}"), request=ReleaseRequest, response=ReleaseResponse, outlasts_agreement=True
+)
+def ensemble_results_release(call: Call, request: ReleaseRequest) -> ReleaseResponse:
+    """Tell the site that ran a job which results it may free: those that have arrived, or all of a deleted job."""
+    release_guest_results(call.invoker.did, call.ensemble_id, request, call.now)
+    return ReleaseResponse()

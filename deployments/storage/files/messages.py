@@ -152,6 +152,23 @@ class ResultsResponse(Message):
         return AttemptResults(places=tuple(self.places), omissions=parse_omissions(left_out, self.omissions))
 
 
+class ReleaseRequest(Message):
+    """The results that a job's site no longer needs from the site that ran it. Since 0.7."""
+
+    bundles: list[Digest] = Field(
+        [], alias="Bundles", max_length=TEXTS_MAX, description="The versions that have arrived whole."
+    )
+    is_deleted: bool = Field(
+        False, alias="Deleted", description="The deployment is deleted, with all its results."
+    )
+
+
+class ReleaseResponse(Message):
+    """`OK` means that the files are freed in the background, unless the job may still continue with them."""
+
+    ok: bool = Field(True, alias="OK")
+
+
 class OfAttempt(OfAllocation):
     """An attempt of an allocation."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Container
 
-from django.db.models import Q, QuerySet
+from django.db.models import Q, QuerySet, Sum
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
@@ -13,6 +13,7 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.selectors import get_site_context
 from deployments.access.worker_interfaces import (
     WORKER_INTERFACES,
     FetchedCommit,
@@ -45,6 +46,7 @@ from deployments.spec.formats.bundle import FILES_VOLUME, Bundle
 from deployments.spec.formats.entries import FOLDER, LINK, decode_file_name
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import Repository
+from deployments.storage.results.retention import list_versions_to_keep
 from deployments.storage.volume.selectors import load_disk_quota
 from node.models import Volume
 from node.selectors import host_node, local_node
@@ -63,6 +65,8 @@ def get_upload_store(owner: Identity) -> FileStore:
 def open_store_for_upload(owner: Identity) -> FileStore:
     """Return the uploaded files of an owner, as a store that refuses to grow beyond their disk quota."""
     store = get_upload_store(owner)
+    versions = ResultsVersion.objects.filter(allocation__owner=owner).exclude(digest="")
+    store.results_bytes = versions.aggregate(size=Sum("size_bytes"))["size"] or 0
     used_bytes, quota_bytes = load_disk_quota(owner)
     if quota_bytes is not None:
         volume = Volume.objects.filter(node=local_node(), owner=owner, name=FILES_VOLUME)
@@ -181,9 +185,10 @@ def list_file_digests_in_use(*, with_results: bool = True) -> set[str]:
     awaited = Wait.objects.filter(Q(deployment__awaits=True) | Q(array__awaits=True)).exclude(bundle="")
     results = set(awaited.values_list("bundle", flat=True))
     resuming = Allocation.objects.filter(deployment__in=deployments, current=True).exclude(checkpoint=None)
+    resuming = resuming.exclude(deployment__site__in=get_site_context().parted)
     results.update(filter(None, resuming.values_list("checkpoint", flat=True)))
     if with_results:
-        results.update(ResultsVersion.objects.exclude(digest="").order_by().values_list("digest", flat=True))
+        results.update(list_versions_to_keep(deployments).order_by().values_list("digest", flat=True))
     first = Deployment.objects.filter(EXPECTED_TO_RUN).exclude(first_checkpoints=None)
     results.update(
         digest for row in first.only("first_checkpoints") for digest in (row.first_checkpoints or {}).values()

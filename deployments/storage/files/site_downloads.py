@@ -16,7 +16,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.access.sharing.checks import find_capability_refusal
 from deployments.access.worker_interfaces import FileStore
-from deployments.models import Allocation, Part
+from deployments.models import Allocation, Part, ResultsVersion
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
@@ -54,7 +54,14 @@ class BundleDownload:
             )
             all_params = allocations.values_list("spec__execution__params", flat=True)
             is_upload = any(self.digest in Workload.from_params(params).bundles for params in all_params)
-            if is_upload or allocations.filter(checkpoint=self.digest).exists():
+            # A site frees the results that have arrived here, and may later be asked to continue with them.
+            versions = ResultsVersion.objects.filter(
+                allocation__deployment=self.ensemble_id,
+                allocation__node__site=site.did,
+                allocation__name__in=allocations.values("name"),
+                digest=self.digest,
+            )
+            if is_upload or allocations.filter(checkpoint=self.digest).exists() or versions.exists():
                 return locate_bundle_store(part.deployment.owner, self.digest), set()
             nodes = {
                 allocation.node
@@ -92,6 +99,7 @@ class ResultsDownload:
         """Return the allocation. Raise Refusal if its results may not be copied now, or the site has no right."""
         allocation = get_job_instance(site, self.ensemble_id, self.epoch, self.allocation_name)
         if not list_job_versions(allocation).filter(digest=self.digest).exists():
+            _require_capability(site, self.behavior)  # only stored versions outlast the agreement
             require_snapshot_access(allocation, self.attempt)
         return allocation
 
@@ -117,11 +125,18 @@ def parse_download_ticket(ticket: str) -> tuple[Identity, Download]:
 def find_download_refusal(site: Identity, download: Download) -> Refusal | None:
     """Return why a site may not begin or continue a download, or None."""
     try:
-        require_agreement_not_ended(site.did)
+        if isinstance(download, BundleDownload):
+            _require_capability(site, download.behavior)
         download.require_source(site)
     except Refusal as refusal:
         return refusal
-    return find_capability_refusal(site, download.behavior)
+    return None
+
+
+def _require_capability(site: Identity, path: str) -> None:
+    require_agreement_not_ended(site.did)
+    if refusal := find_capability_refusal(site, path):
+        raise refusal
 
 
 def stream_download(site: Identity, download: Download, chunks: Iterable[str]) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Copies of the results of running jobs: which jobs get one, what limits it, and how long it is kept.
+"""Copies of the results of running jobs: which jobs get one, and what limits it.
 
 The node that runs a job takes a snapshot of its results, and the job's site fetches the chunks that it lacks.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from django.conf import settings
@@ -22,7 +22,6 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES, OfflineResul
 from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import (
-    EXPECTED_TO_RUN,
     STOPPING,
     Allocation,
     Deployment,
@@ -162,12 +161,3 @@ def report_copy_failure(allocation: Allocation, reason: str) -> None:
     if not select_copy_failures(allocation).exists():
         event = ResultsCopyFailed(allocation.name, reason[:FIELD_MAX])
         record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
-
-
-def prune_results_copies(now: datetime) -> int:
-    """Delete the copies of ended deployments when they are as old as stored results may become."""
-    active = Deployment.objects.filter(EXPECTED_TO_RUN)
-    expired = ResultsVersion.objects.filter(
-        is_final=False, taken_at__lt=now - timedelta(seconds=NUMBERS.log_kept_s)
-    )
-    return expired.exclude(allocation__deployment__in=active).delete()[0]

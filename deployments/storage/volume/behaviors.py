@@ -126,7 +126,13 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
     row = resolve_requested_volume(call, request)
     require_volume_permission(call.invoker, row, call.path)
     removal.delete_volume(row, call.invoker)
-    return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
+    return VolumeDeleteResponse(
+        ok=True,
+        name=row.name,
+        node=row.node.name,
+        used_bytes=row.used_bytes,
+        keeps_results=removal.holds_results(row) or None,
+    )
 
 
 @behavior(

@@ -144,6 +144,9 @@ class VolumeDeleteResponse(Message):
     name: str = Field(alias="Name")
     node: str = Field(alias="Node")
     used_bytes: int = Field(alias="UsedBytes")
+    keeps_results: bool | None = Field(
+        None, alias="KeepsResults", description="The volume stays with its results. Only unused uploads go."
+    )
 
 
 class VolumeAssignRequest(Message):

@@ -7,9 +7,10 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.models import Allocation
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.rules.storage_consumers import StorageConsumers
-from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME
+from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, FILES_VOLUME
 from deployments.storage.volume.selectors import collect_volume_references
 from node.machine.signals import capacity_freed
 from node.models import Volume
@@ -19,6 +20,7 @@ from node.volume.services import delete_volume_row, request_volume_deletion
 from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
 DISK_CLEANUP_TASK: Final = "workers.tasks.execute.disks"
+CLEAR_UPLOADS_TASK: Final = "workers.tasks.removal.clear_uploads"
 SHOWN: Final = 10
 
 
@@ -29,10 +31,19 @@ def require_non_dataset_volume(row: Volume) -> None:
         raise Refusal("holds_datasets", f"the volume {row.name} holds datasets", status=409, hint=hint)
 
 
+def holds_results(row: Volume) -> bool:
+    """Return whether the volume may have results, which only go with their deployments."""
+    jobs = Allocation.objects.filter(
+        owner=row.owner_id, spec__results__isnull=False, deployment__delete_wanted=False
+    )
+    return row.name == FILES_VOLUME and not (row.node.site or row.node.left_at) and jobs.exists()
+
+
 def delete_volume(row: Volume, caller: Identity | None = None) -> None:
     """Delete a volume; a worker removes its files. Raise Refusal while it is in use.
 
     A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
+    Of a volume that holds results, only the uploads are deleted.
     The refusal names only allocations that `caller` may see.
     """
     node = row.node
@@ -53,6 +64,9 @@ def delete_volume(row: Volume, caller: Identity | None = None) -> None:
         later=[description for references in all_references for description in references.later],
         others=sum(references.others for references in all_references),
     )
+    if not users and holds_results(row):
+        enqueue_on_commit(CLEAR_UPLOADS_TASK, row.folder, queue=format_node_queue(row.node_id))
+        return
     if users or not all(map(request_volume_deletion, rows)):
         only_later = users.later and not users.allocations
         named = users.format_names(SHOWN) or "a service that has just begun"

@@ -128,8 +128,12 @@ def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a volume with its files."""
     volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
-        invoke_as_user(request, DELETE, {"Name": volume.name, "ID": volume.pk})
-        messages.info(request, f"The volume {volume.name} is deleted. Its space will be free in a moment.")
+        if invoke_as_user(request, DELETE, {"Name": volume.name, "ID": volume.pk}).get("KeepsResults"):
+            messages.info(request, "The unused uploads are deleted. Results stay until their job is deleted.")
+        else:
+            messages.info(
+                request, f"The volume {volume.name} is deleted. Its space will be free in a moment."
+            )
         return redirect("volumes")
     return redirect("volume", pk=pk)
 

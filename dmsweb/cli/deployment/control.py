@@ -247,6 +247,8 @@ def _delete_deployment(
         out.print_line(
             f"{name} ({response['ID'][:8]}) {verb_form} deleted; the site only remembers who ran it, and when"
         )
+        if results := response.get("UnfetchedResults"):
+            out.print_line(f"its {results} would be deleted")
         if services := response.get("KeptContainers"):
             out.print_line(f"what {', '.join(services)} wrote outside volumes {verb_form} deleted")
         for remaining in response.get("RemainingVolumes") or ():
@@ -272,6 +274,7 @@ def _print_deleted_volumes(
 @cli_command(
     "prune",
     help="Delete all your ended deployments (--all), or those that ended before a time (--before). "
+    "Those with results that were never downloaded stay. "
     "Unnamed volumes are deleted with the last deployment of their name.",
 )
 @click.option(
@@ -293,6 +296,8 @@ def prune(out: Output, answer: answers.PruneResponse, dry_run: bool) -> None:
         out.print_line(f"{key}  {answer.get('Names', {}).get(key, '')}".rstrip())
     out.print_line(f"{answer['Total']} deployments {'would be' if dry_run else 'are'} deleted")
     _print_deleted_volumes(out, answer, "would be" if dry_run else "is")
+    for key, name in (answer.get("Unfetched") or {}).items():
+        out.print_line(f"{name} stays: its results were never downloaded; {DMS} delete {key[:8]} deletes it")
 
 
 @cli_command(

@@ -163,6 +163,8 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
         f"{name} on {response['Node']} is deleted; "
         f"{format_mebibytes(response['UsedBytes'])} will be free in a moment"
     )
+    if response.get("KeepsResults"):
+        text = f"the unused uploads in {name} on {response['Node']} are deleted; results stay with their jobs"
     session.show(response, text)
 
 

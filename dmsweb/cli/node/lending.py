@@ -100,6 +100,8 @@ def _clear_caches(session: Session, site: str, node: str) -> None:
 def _print_leftovers(leftovers: answers.Leftovers, disks: list[answers.SiteDisk], out: Output) -> None:
     _print_disks(disks, out)
     out.print_line(f"deployments: {', '.join(leftovers['Deployments']) or 'none'}")
+    if results := leftovers.get("UnfetchedResults"):
+        out.print_line(f"{leftovers['Site']} loses {results}; its site can still fetch them")
     out.print_line(f"volumes: {', '.join(leftovers['Volumes']) or 'none'}")
     out.print_line(f"images that nobody else uses: {', '.join(leftovers['Images']) or 'none'}")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from django.db import transaction
@@ -48,6 +48,25 @@ def enqueue_revocations(tokens: Sequence[Token]) -> None:
             for token in tokens
             for pk, did in peers
             if did != token.issuer and may_learn_of_revocation(did, token, private_dids)
+        ],
+        ignore_conflicts=True,
+    )
+    enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
+
+
+def enqueue_messages(messages: Sequence[tuple[str, str, Mapping[str, object]]]) -> None:
+    """Queue messages, each a site's DID, a behavior and a payload. A known site gets one for each behavior."""
+    if not messages:
+        return
+    peers = dict(Peer.objects.values_list("did", "pk"))
+    expires_at = timezone.now() + timedelta(seconds=NUMBERS.outgoing_kept_s)
+    Outgoing.objects.bulk_create(
+        [
+            Outgoing(
+                peer_id=peers[did], key=behavior, behavior=behavior, payload=payload, expires_at=expires_at
+            )
+            for did, behavior, payload in messages
+            if did in peers
         ],
         ignore_conflicts=True,
     )

@@ -90,8 +90,9 @@ D: /dms/node/volume/delete /dms/node/volume/files /dms/node/image/delete /dms/no
 A: /dms/deployment/bid /dms/deployment/request
 A: /dms/deployment/part /dms/deployment/constraint/edge /dms/ensemble/{id}/files /dms/ensemble/{id}/secrets
 A: /dms/ensemble/{id}/allocation/exec /dms/ensemble/{id}/allocation/open
-A: /dms/ensemble/{id}/allocation/logs /dms/ensemble/{id}/allocation/results
+A: /dms/ensemble/{id}/allocation/logs /dms/ensemble/{id}/allocation/results/version
 A: /dms/ensemble/{id}/allocation/results/chunks /dms/ensemble/{id}/allocation/results/snapshot
+A: /dms/ensemble/{id}/results/release
 A: /dms/ensemble/{id}/allocation/restart /dms/ensemble/{id}/allocation/shutdown
 A: /dms/ensemble/{id}/allocation/start /dms/ensemble/{id}/allocation/health
 A: /dms/ensemble/{id}/allocation/health/register

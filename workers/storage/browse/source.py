@@ -9,13 +9,13 @@ from django.utils import timezone
 
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.models import Allocation
-from deployments.storage.results.versions import load_recorded_results
+from deployments.storage.results.versions import describe_awaited_results, load_recorded_results
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
 from workers.storage.browse.local_process import FileProcess, build_program_argument
 from workers.storage.results.browsing import open_results_terminal
-from workers.storage.results.finding import find_final_results, has_pending_results
+from workers.storage.results.finding import find_final_results, has_pending_results, has_results_elsewhere
 from workers.storage.results.store import open_version
 
 
@@ -35,6 +35,8 @@ def open_stored_results(allocation: Allocation, command: ExecCommand, *omissions
     elif version := find_final_results(allocation):
         missing = load_recorded_results(allocation).list_losses_below(command.argv[0]) if command.argv else []
         return open_results_terminal(open_version(version), command, missing=[*missing, *omissions])
+    elif has_results_elsewhere(allocation):
+        detail = describe_awaited_results(allocation)
     elif lost := load_recorded_results(allocation).left_out:
         detail = f"the results of {allocation.name} are missing: {'; '.join(lost)}"
     else:

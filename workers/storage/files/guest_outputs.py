@@ -5,7 +5,9 @@ from __future__ import annotations
 from django.db.models import Max
 
 from capabilities.models import Identity
-from deployments.models import Deployment, ResultsVersion
+from deployments.lifecycle.allocation.services.kept_containers import list_startable_deployments
+from deployments.models import Deployment
+from deployments.storage.results.retention import list_versions_to_keep
 from node.machine.services.guest_outputs import delete_guest_output_rows, record_guest_output
 from node.models import GuestOutput, Node
 from workers.storage.volume.folders import measure_folder_bytes
@@ -14,9 +16,11 @@ from workers.streams.log.storage import get_logs_root
 
 def measure_guest_output(node: Node, deployment_id: str, owner_id: int) -> None:
     """Record the size of what one deployment of another site has stored."""
-    versions = ResultsVersion.objects.filter(allocation__deployment=deployment_id, allocation__node=node)
+    versions = list_versions_to_keep(list_startable_deployments()).filter(
+        allocation__deployment=deployment_id, allocation__node=node
+    )
     # The versions of one allocation share most of their chunks.
-    sizes = versions.exclude(digest="").order_by().values_list("allocation__name").annotate(Max("size_bytes"))
+    sizes = versions.order_by().values_list("allocation__name").annotate(Max("size_bytes"))
     record_guest_output(
         node,
         deployment_id,

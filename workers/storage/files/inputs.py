@@ -24,6 +24,7 @@ from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.fields.volumes import iter_required_folders
 from deployments.statements.results import ContinuesWithAttempt
+from deployments.storage.results.retention import is_handed_over
 from node.machine.services.ledger import clear_reservation_expiry
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.progress import Reporter, publish_progress, relay_progress
@@ -162,7 +163,10 @@ def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> 
     if saved:
         record_node_notice(allocation, ContinuesWithAttempt(saved.attempt))
     return _fetch_earlier_results(
-        request, allocation, digest, None if saved else find_chunk_source(allocation)
+        request,
+        allocation,
+        digest,
+        find_chunk_source(allocation) if not saved or is_handed_over(saved) else None,
     )
 
 

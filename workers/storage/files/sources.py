@@ -17,7 +17,7 @@ from deployments.rules.paths import build_ensemble_path
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.sending import PeerRequest, ask_many
+from node.peers.services.sending import Destination, PeerRequest, ask_many, build_peer_destination
 from node.selectors import get_own_site_name
 from workers.streams.node import read_node_stream
 from workers.streams.site_download import read_download, request_download_ticket
@@ -58,7 +58,7 @@ class OrchestratorSource:
         request = {"Epoch": epoch, "Bundle": digest}
         try:
             yield from self._rate_limit.throttle(
-                fetch_chunks_from_site(peer, self._behavior, request, groups)
+                fetch_chunks_from_site(build_peer_destination(peer), self._behavior, request, groups)
             )
         except Unreachable as error:
             # The guest reads the refusal, and the details of the failure describe this site's network.
@@ -72,26 +72,26 @@ class OrchestratorSource:
 
 
 def fetch_chunks_from_site(
-    peer: Peer, behavior: str, request: Mapping[str, object], groups: Sequence[Sequence[str]]
+    to: Destination, behavior: str, request: Mapping[str, object], groups: Sequence[Sequence[str]]
 ) -> Iterator[bytes]:
     """Yield the chunks that a behavior of another site gives: in a stream, or with several messages at a time."""
     messages = (
         data
         for batch in split_into_batches(groups, NUMBERS.files_asks_at_once)
-        for data in _fetch_in_messages(peer, behavior, request, batch)
+        for data in _fetch_in_messages(to, behavior, request, batch)
     )
     # One group fits into the message that would bring the ticket.
     if len(groups) == 1:
         return messages
-    response = request_download_ticket(peer, behavior, {**request, "Parts": []})
+    response = request_download_ticket(to, behavior, {**request, "Parts": []})
     return read_download(response, [chunk for group in groups for chunk in group], fallback=messages)
 
 
 def _fetch_in_messages(
-    peer: Peer, behavior: str, request: Mapping[str, object], groups: Sequence[Sequence[str]]
+    to: Destination, behavior: str, request: Mapping[str, object], groups: Sequence[Sequence[str]]
 ) -> Iterator[bytes]:
     requests = [
-        PeerRequest(peer, behavior, {**request, "Parts": list(group)}, rounds=SEND_ROUNDS) for group in groups
+        PeerRequest(to, behavior, {**request, "Parts": list(group)}, rounds=SEND_ROUNDS) for group in groups
     ]
     refused: Refusal | None = None
     received = False

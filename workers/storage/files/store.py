@@ -26,7 +26,7 @@ import time
 import uuid
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
@@ -77,6 +77,8 @@ class BundleStore:
         self.root = root
         # The size up to which the owner's disk quota lets this store grow. Only uploads set it.
         self.quota_bytes: int | None = None
+        # The bytes of results, which have a limit of their own. Only uploads set it.
+        self.results_bytes = 0
         # The store beside the volumes. For a person of another site that is the one of the whole site.
         self._owner_root = owner_root or root
         # The last shared chunk: the next small file lies in it, too.
@@ -341,13 +343,9 @@ class BundleStore:
 
     def drop_chunks(self, digest: str) -> None:
         """Delete the chunks of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
-        with ExitStack() as stack:
-            others = self._open_indexes(stack, exclude=digest)
-            own = stack.enter_context(_open_index(self.get_bundle_folder(digest) / INDEX))
-            for at in range(0, len(own), DIGEST_BYTES):
-                chunk = own[at : at + DIGEST_BYTES].hex()
-                if not any(_has_chunk(other, chunk) for other in others):
-                    self._get_chunk_path(chunk).unlink(missing_ok=True)
+        with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
+            for chunk in set(_list_chunk_digests(index)) - self._list_chunks_of_bundles(exclude=digest):
+                self._get_chunk_path(chunk).unlink(missing_ok=True)
 
     def mark_transient(self, digest: str) -> None:
         """Let `discard_transient_bundles` delete a complete bundle, instead of keeping it for a later upload."""
@@ -355,30 +353,33 @@ class BundleStore:
 
     def discard_transient_bundles(self, used: Collection[str], before: float) -> None:
         """Delete the bundles that were marked as transient before this time, and are not `used`."""
-        for digest in self.list_bundle_digests():
-            if digest not in used and 0 < _read_last_use(self.get_bundle_folder(digest) / TRANSIENT) < before:
-                self.discard_bundle(digest, before)
+        unused = (digest for digest in self.list_bundle_digests() if digest not in used)
+        if digests := [digest for digest in unused if 0 < self.read_transient_time(digest) < before]:
+            self.discard_bundles(digests, before)
 
-    def discard_bundle(self, digest: str, before: float) -> None:
-        """Delete a bundle, complete or not, with the chunks that no other bundle has.
+    def read_transient_time(self, digest: str) -> float:
+        """Return when a bundle was marked as transient; 0 if it was not."""
+        return _read_last_use(self.get_bundle_folder(digest) / TRANSIENT)
+
+    def discard_bundles(self, digests: Iterable[str], before: float) -> None:
+        """Delete bundles, complete or not, with the chunks that no other bundle has.
 
         A chunk that was used since `before` stays, because it may belong to a bundle that is not complete yet.
         """
-        chunks, stored, freed_bytes = self._list_known_chunks(digest), self.site_storage, 0
-        if stored:
-            stored.drop_bundle(digest, time.time())
-        shutil.rmtree(self.get_bundle_folder(digest), ignore_errors=True)
-        with ExitStack() as stack:
+        chunks, stored, freed_bytes = set[str](), self.site_storage, 0
+        for digest in digests:
+            chunks |= self._list_known_chunks(digest)
             if stored:
-                for other in stored.load_bundle_use_times().keys() - self.list_bundle_digests():
-                    self._fetch_index(other)
-            others = self._open_indexes(stack)
-            unused = {
-                chunk
-                for chunk in chunks
-                if _read_last_use(self._get_chunk_path(chunk)) < before
-                and not any(_has_chunk(other, chunk) for other in others)
-            }
+                stored.drop_bundle(digest, time.time())
+            shutil.rmtree(self.get_bundle_folder(digest), ignore_errors=True)
+        if stored:
+            for other in stored.load_bundle_use_times().keys() - self.list_bundle_digests():
+                self._fetch_index(other)
+        unused = {
+            chunk
+            for chunk in chunks - self._list_chunks_of_bundles()
+            if _read_last_use(self._get_chunk_path(chunk)) <= before
+        }
         for path in map(self._get_chunk_path, unused):
             with suppress(FileNotFoundError):
                 size = path.stat().st_size
@@ -428,19 +429,16 @@ class BundleStore:
         for path in self.downloads_folder.glob("*-*"):
             if path.name.partition(".")[0].replace("-", ":") not in used and _read_last_use(path) < before:
                 path.unlink(missing_ok=True)
-        size = 0
-        with ExitStack() as stack:
-            kept = self._open_indexes(stack)
-            for path in (self.root / "parts").glob("*/*"):
-                with suppress(FileNotFoundError):
-                    status = path.stat()
-                    needed = is_digest(path.name) and any(_has_chunk(index, path.name) for index in kept)
-                    if status.st_mtime >= before or needed:
-                        size += status.st_size
-                    else:
-                        path.unlink()
-            if stored:
-                stored.drop_chunks(lambda chunk: any(_has_chunk(index, chunk) for index in kept), before)
+        size, kept = 0, self._list_chunks_of_bundles()
+        for path in (self.root / "parts").glob("*/*"):
+            with suppress(FileNotFoundError):
+                status = path.stat()
+                if status.st_mtime >= before or path.name in kept:
+                    size += status.st_size
+                else:
+                    path.unlink()
+        if stored:
+            stored.drop_chunks(kept.__contains__, before)
         if self.root.exists():
             self._record_size(max(size, stored.size_bytes) if stored else size, anew=True)
 
@@ -455,9 +453,13 @@ class BundleStore:
                     os.utime(index, (used_at, used_at))
         return staying
 
-    def _open_indexes(self, stack: ExitStack, exclude: str = "") -> list[Index]:
-        names = [name for name in self.list_bundle_digests() if name != exclude]
-        return [stack.enter_context(_open_index(self.get_bundle_folder(name) / INDEX)) for name in names]
+    def _list_chunks_of_bundles(self, exclude: str = "") -> set[str]:
+        """Return the chunks of all complete bundles. These may be more than a process can have open files."""
+        chunks: set[str] = set()
+        for name in set(self.list_bundle_digests()) - {exclude}:
+            with _open_index(self.get_bundle_folder(name) / INDEX) as index:
+                chunks.update(_list_chunk_digests(index))
+        return chunks
 
     def list_bundle_digests(self) -> list[str]:
         """Return the bundles that are here, whole or not."""
@@ -476,7 +478,7 @@ class BundleStore:
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
             before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
-            held = before + self._sum_sibling_sizes()
+            held = max(0, before + self._sum_sibling_sizes() - self.results_bytes)
             is_limited = self.enforces_limits and not anew and size > 0
             if is_limited and held + size > NUMBERS.files_of_owner_max_bytes:
                 max_bytes = NUMBERS.files_of_owner_max_bytes

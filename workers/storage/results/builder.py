@@ -50,15 +50,17 @@ class ResultsBuilder:
         self._store, self._neighbor, self._on_chunk = store, neighbor, on_chunk
         self.entries: dict[bytes, BundleEntry] = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
         self._changes: dict[bytes, ChangeFilter] = {}
-        store.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._protection = store.protect_chunks()
         # Small files wait here, because only `finish` knows which of them share a chunk.
         self._spool = tempfile.TemporaryFile(dir=store.root)  # noqa: SIM115 - `__exit__` closes it
         self._spool_offsets: dict[str, int] = {}
 
     def __enter__(self) -> Self:
+        self._protection.__enter__()
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._protection.__exit__(None, None, None)
         self._spool.raw.close()  # without a flush, which a full disk would fail
 
     def keep_only_changes(self, position: int, changes: ChangeFilter) -> None:

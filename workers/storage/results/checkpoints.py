@@ -15,6 +15,7 @@ from deployments.lifecycle.allocation.services.checkpoints import (
 from deployments.models import Allocation, ResultsVersion
 from deployments.rules.failures import Cause
 from deployments.statements.results import ResultsLost
+from deployments.storage.results.retention import is_handed_over
 from workers.storage.results.conversion import convert_archives
 from workers.storage.results.store import is_version_here
 
@@ -35,10 +36,12 @@ def choose_checkpoint(instance: Allocation) -> tuple[str | None, Statement | Non
 
 
 def require_saved_version(instance: Allocation) -> ResultsVersion | None:
-    """Return the newest results that a job has left on its machine. Raise Refusal unless this node has them all."""
+    """Return the newest results that a job has left on its machine. Raise Refusal unless all are available."""
     convert_archives(instance)
     version = find_saved_results(instance)
-    if version and ((losses := version.record.losses) or not is_version_here(version)):
+    if version and (
+        (losses := version.record.losses) or not (is_version_here(version) or is_handed_over(version))
+    ):
         raise build_incomplete_results_refusal(instance, "; ".join(losses) or "they are no longer kept")
     return version
 

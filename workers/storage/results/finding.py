@@ -8,6 +8,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, ResultsVersion
 from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
+from deployments.storage.results.retention import is_handed_over
 from deployments.storage.results.versions import list_final_versions, list_job_versions
 from workers.storage.results.conversion import convert_archives
 from workers.storage.results.store import is_version_here
@@ -36,13 +37,17 @@ def find_newest_version(allocation: Allocation) -> ResultsVersion | None:
 
 
 def has_pending_results(allocation: Allocation, now: datetime) -> bool:
-    """Say whether the results of an allocation on another node or site are still on their way."""
+    """Say whether the results of an allocation on another node or site are on their way, and worth waiting for."""
     is_late = (allocation.end_known_at or now) < now - timedelta(seconds=NUMBERS.results_late_s)
+    return (not is_late or bool(allocation.checkpoint_due)) and has_results_elsewhere(allocation)
+
+
+def has_results_elsewhere(allocation: Allocation) -> bool:
+    """Say whether the last results of an ended allocation are only on another node or site."""
     if (
         not allocation.parsed_spec.results
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
-        or (is_late and not allocation.checkpoint_due)
     ):
         return False
     if load_allocation_site(allocation):
@@ -51,6 +56,8 @@ def has_pending_results(allocation: Allocation, now: datetime) -> bool:
 
 
 def find_version_on_worker(allocation: Allocation) -> ResultsVersion | None:
-    """Return the newest version that a worker node has stored, unless this node has it."""
+    """Return the newest version that a worker node has stored, unless this node has or had it."""
     version = allocation.results_versions.filter(is_final=True).exclude(digest="").first()
-    return None if version is None or is_version_here(version) else version
+    if version is None or is_version_here(version) or version.is_collected or is_handed_over(version):
+        return None
+    return version

@@ -15,7 +15,6 @@ from typing import Final
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_disk_full_refusal, measure_free_bytes
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.models import Allocation
 from deployments.spec.formats.archives import BUFFER_BYTES, InvalidArchiveError, open_chunk_stream
 from deployments.spec.formats.entries import BundleEntry
@@ -28,8 +27,9 @@ from workers.storage.results.archive_import import import_archive
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.changes import ChangeFilter
 from workers.storage.results.held_executions import measure_held_execution
+from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.snapshot_folders import get_snapshot_folder
-from workers.storage.results.store import ResultsStore, delete_versions
+from workers.storage.results.store import ResultsStore
 
 logger = logging.getLogger(__name__)
 # An engine that does not answer is asked so often.
@@ -85,7 +85,7 @@ def store_attempt_results(
     Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
     retained = map(Omission.for_retained_path, lacking)
     record_results(allocation, replace(left, omissions=(*left.omissions, *retained)), digest)
-    drop_continued_results(allocation, started_at)
+    drop_superseded_versions(allocation, started_at)
     return True
 
 
@@ -241,14 +241,3 @@ class ResultsCollector:
                 self._limit_reason = DISK_FULL
                 return False
         return True
-
-
-def drop_continued_results(allocation: Allocation, before: float) -> None:
-    """Delete the versions that a job's newest one has continued. A training would else leave one every night.
-
-    Those of an earlier instance stay downloadable under its name. `before`: when the newest began to be stored.
-    """
-    saved = list(iter_saved_results(allocation)) if allocation.resume else []
-    if len(saved) > 1 and not saved[0].record.losses and all(saved[0].places):
-        continued = [version.pk for version in saved[1:] if version.attempt < allocation.attempt]
-        delete_versions(allocation, allocation.results_versions.filter(pk__in=continued), before)

@@ -6,7 +6,7 @@ import json
 import os
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Final, Self
 
 from django.conf import settings
@@ -21,11 +21,13 @@ from deployments.storage.files.services import list_file_digests_in_use, list_ro
 from deployments.storage.results.reader import ResultsReader
 from node.models import Volume
 from node.selectors import local_node
+from node.workers.locks import hold_file_lock, try_lock_file
 from workers.storage.browse.tree import sync_file_system
 from workers.storage.files.store import BundleStore
 
 # Twice the default of `results_max_count`. A lower limit must not make stored versions unreadable.
 READABLE_COUNT: Final = 2_000_000
+WRITERS_LOCK: Final = "writers"
 
 
 class ResultsStore(BundleStore):
@@ -63,10 +65,33 @@ class ResultsStore(BundleStore):
 
     def discard_unused(self, digests: Iterable[str], before: float) -> None:
         """Delete those of the bundles that nothing needs, except for the chunks that were used since `before`."""
-        if candidates := set(digests) - {""}:
-            for digest in candidates - list_file_digests_in_use() - list_rollback_file_digests():
-                self.discard_bundle(digest, before)
-            self._schedule_measurement()
+        if not (candidates := set(digests) - {""}):
+            return
+        # If a version is being written, it may have any of the chunks. The hourly cleanup then frees them.
+        with self._lock_unless_written() as is_idle:
+            if is_idle and (unused := candidates - list_file_digests_in_use() - list_rollback_file_digests()):
+                self.discard_bundles(unused, before)
+                self._schedule_measurement()
+
+    def clear_uploads(self) -> bool:
+        """Delete all that is neither a result nor needed by a deployment. Return False while results are written."""
+        with self._lock_unless_written() as is_idle:
+            if is_idle:
+                # A new version gets its row a moment after its files.
+                results = filter(self.read_transient_time, self.list_bundle_digests())
+                self.clean({*list_file_digests_in_use(), *results}, 0)
+                self._schedule_measurement()
+            return is_idle
+
+    def protect_chunks(self) -> AbstractContextManager[None]:
+        """Keep all chunks while a version is written, whose bundle does not exist yet."""
+        self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return hold_file_lock(self.root / WRITERS_LOCK, shared=True)
+
+    @contextmanager
+    def _lock_unless_written(self) -> Iterator[bool]:
+        with try_lock_file(self.root / WRITERS_LOCK) or nullcontext() as lock:
+            yield lock is not None
 
     def _schedule_measurement(self) -> None:
         volume = Volume.objects.filter(node=local_node(), folder=self.root.parent.name, name=FILES_VOLUME)

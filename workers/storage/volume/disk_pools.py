@@ -17,10 +17,12 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.full_disk import find_engine_root
 from deployments.lifecycle.allocation.selectors import load_last_disk_use
-from deployments.models import Allocation, Contract, ResultsVersion
+from deployments.lifecycle.allocation.services.kept_containers import list_startable_deployments
+from deployments.models import Allocation, Contract
 from deployments.rules.free_disk import DiskPool, DiskUse
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import FREE
+from deployments.storage.results.retention import list_versions_to_keep
 from deployments.storage.volume.disk_limits import compute_unstored_share
 from deployments.storage.volume.selectors import load_disk_quota
 from node.machine.rules.quantities import format_byte_size
@@ -120,7 +122,7 @@ def _sum_contract_reservations(contract: Contract) -> int:
 
 def _sum_contract_results(node: Node, contract: Contract) -> int:
     """Return the size of the results that the work of a contract has stored on the node."""
-    versions = ResultsVersion.objects.filter(
+    versions = list_versions_to_keep(list_startable_deployments()).filter(
         allocation__node=node, allocation__contract=contract, is_final=True
     )
-    return versions.exclude(digest="").aggregate(size=Sum("size_bytes"))["size"] or 0
+    return versions.aggregate(size=Sum("size_bytes"))["size"] or 0

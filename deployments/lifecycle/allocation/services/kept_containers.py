@@ -46,7 +46,7 @@ def list_resumable_allocations() -> QuerySet[Allocation]:
 def list_startable_deployments() -> QuerySet[Deployment]:
     """Return the deployments that need their files and images.
 
-    They are expected to run, have kept containers, or have an unfinished job whose results are still kept.
+    They are expected to run, have kept containers, or have a job that has recently ended without finishing.
     """
     unfinished_jobs = Allocation.objects.filter(
         current=True,
@@ -54,7 +54,7 @@ def list_startable_deployments() -> QuerySet[Deployment]:
         deployment__series="",
         deployment__delete_wanted=False,
         ended_at__gt=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s),
-    ).exclude(status=Allocation.Status.COMPLETED)
+    ).exclude(Q(status=Allocation.Status.COMPLETED) | Q(deployment__job__is_deleted=True))
     return Deployment.objects.filter(
         EXPECTED_TO_RUN
         | Q(pk__in=list_resumable_allocations().values("deployment"))

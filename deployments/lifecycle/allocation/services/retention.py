@@ -13,6 +13,7 @@ from capabilities.retention import delete_in_batches
 from deployments.models import Allocation, AllocationSample, DeploymentEvent, ResultsVersion
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.storage.results.retention import build_only_copy_filter
 
 
 def prune_replaced_instances(now: datetime) -> int:
@@ -29,6 +30,7 @@ def prune_replaced_instances(now: datetime) -> int:
         allocation__deployment=OuterRef("deployment"), allocation__name=OuterRef("name")
     ).exclude(digest="")
     unneeded = unneeded.exclude(pk=Coalesce(Subquery(newest.values("allocation")[:1]), Value("")))
+    unneeded = unneeded.exclude(build_only_copy_filter("pk"))
     over_limit = (
         replaced.order_by().values("deployment", "name").annotate(rows=Count("pk")).filter(rows__gt=maximum)
     )

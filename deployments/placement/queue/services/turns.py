@@ -19,7 +19,7 @@ from deployments.placement.queue.rules.backfill import CapacityForecast, QueuedD
 from deployments.placement.queue.services.endings import forecast_releases
 from deployments.placement.queue.services.holdings import load_holdings
 from deployments.rules.demand import Demand, FreeCapacity, exceeds_total_capacity
-from deployments.rules.reasons import VOLUME_HERE
+from deployments.rules.reasons import RESULTS_STORE, VOLUME_HERE
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.resources import Resources
 from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
@@ -83,10 +83,11 @@ class QueueSnapshot:
                 for reason in row.reasons
                 if not reason["check"].startswith((*SHORTAGES, VOLUME_HERE))
             }
+            awaits_owner = any(reason["check"] == RESULTS_STORE for reason in row.reasons)
             held = {
                 number
                 for number, node in enumerate(open_nodes)
-                if node.name in refusing or nodes[node.pk].awaits_unavailable_gpu(demand)
+                if awaits_owner or node.name in refusing or nodes[node.pk].awaits_unavailable_gpu(demand)
             }
             waited_s = (now - (row.queued_at or now)).total_seconds()
             claimant = Claimant(

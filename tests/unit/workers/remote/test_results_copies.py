@@ -37,6 +37,7 @@ from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.files.messages import SnapshotResponse
 from deployments.storage.files.services import get_upload_store, list_file_digests_in_use
 from deployments.storage.results import copies as copy_services
+from deployments.storage.results.retention import prune_results_copies
 from deployments.storage.results.versions import record_results
 from deployments.storage.volume.disk_limits import DiskLimit
 from deployments.storage.volume.selectors import list_allocations_with_uploads
@@ -333,12 +334,17 @@ def test_backup_leaves_copies_out_and_a_restore_forgets_them(job, tmp_path):
         assert ResultsVersion.objects.exists() == is_kept
 
 
-def test_copies_of_an_ended_job_expire_with_their_files(job):
+def test_last_copy_of_an_ended_job_expires_only_after_its_download(job):
     run_round(job)
     later = timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 1)
-    for status, is_kept in (("Running", True), ("Failed", False)):
+    for status, fetched_at, is_kept in (
+        ("Running", job.row.created_at, True),
+        ("Failed", None, True),
+        ("Failed", job.row.created_at, False),
+    ):
         Deployment.objects.update(status=status)
-        copy_services.prune_results_copies(later)
+        ResultsVersion.objects.update(fetched_at=fetched_at)
+        prune_results_copies(later)
         job.store.discard_transient_bundles(list_file_digests_in_use(), time.time() + 1)
         assert (ResultsVersion.objects.exists(), job.store.size > 0) == (is_kept, is_kept)
 

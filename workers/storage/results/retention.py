@@ -1,0 +1,160 @@
+"""Frees the disk of versions that are no longer needed. `deployments.storage.results.retention` says which."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Iterable
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from django.db.models import F, Q, QuerySet, Sum
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.batches import split_into_batches
+from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
+from deployments.lifecycle.chain.selectors import list_open_waits
+from deployments.models import Allocation, AllocationAttempt, Array, ResultsVersion
+from deployments.storage.results.retention import (
+    build_handed_over_filter,
+    build_starting_point_filter,
+    list_unfetched_versions,
+    list_versions_of_ended_work,
+)
+from deployments.storage.results.versions import list_job_versions
+from node.selectors import local_node
+from node.workers.rules import is_on_worker_node
+from workers.storage.results.conversion import measure_archives
+from workers.storage.results.store import ResultsStore, delete_versions
+from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
+
+# An allocation that restarts empty keeps so many earlier versions, and its largest one.
+RESTARTED_KEPT: Final = 3
+BATCH_SIZE: Final = 500
+Bundles = dict[Path, set[str]]
+
+
+def drop_superseded_versions(allocation: Allocation, before: float) -> None:
+    """Bound the versions of an allocation whose attempt has just left one. `before`: when that began to be stored."""
+    _drop_continued_versions(allocation, before)
+    _drop_restarted_versions(allocation, before)
+
+
+def _drop_continued_versions(allocation: Allocation, before: float) -> None:
+    """Delete the versions that the newest one has continued. A training would else leave one every night.
+
+    Those of an earlier instance or try stay downloadable for a while.
+    """
+    newest = allocation.results_versions.filter(is_final=True, attempt=allocation.attempt).first()
+    if not (allocation.resume and newest and newest.digest) or newest.record.losses:
+        return
+    earlier = [version for version in iter_saved_results(allocation) if version.attempt < newest.attempt]
+    if allocation.checkpoint:
+        same_work = Q(allocation__deployment=allocation.deployment_id)
+        if allocation.deployment.is_array_task:
+            same_work |= Q(
+                allocation__deployment__series=allocation.deployment.series,
+                allocation__deployment__name=allocation.deployment.name,
+            )
+        earlier += ResultsVersion.objects.filter(
+            same_work, allocation__name=allocation.name, digest=allocation.checkpoint
+        ).exclude(pk=newest.pk)
+    continued = [
+        version.pk for version in earlier if version.place_by_path.keys() <= newest.place_by_path.keys()
+    ]
+    ResultsVersion.objects.filter(pk__in=continued).update(is_superseded=True)
+    delete_versions(allocation, allocation.results_versions.filter(pk__in=continued, is_final=True), before)
+
+
+def _drop_restarted_versions(allocation: Allocation, before: float) -> None:
+    """Bound the versions of an allocation that fails again and again, and starts empty each time."""
+    restarts = AllocationAttempt.objects.filter(allocation=allocation, scope__isnull=False)
+    finals = allocation.results_versions.filter(is_final=True)
+    restarted = finals.filter(attempt__in=restarts.values(previous=F("number") - 1))
+    if allocation.resume:
+        restarted = restarted.filter(attempt__lt=allocation.results_since or 0)
+    restarted.update(is_superseded=True)
+    sizes = dict(finals.filter(is_superseded=True).values_list("pk", "size_bytes"))
+    if len(sizes) > RESTARTED_KEPT:
+        surplus = set(list(sizes)[RESTARTED_KEPT:]) - {max(sizes, key=sizes.__getitem__)}
+        delete_versions(allocation, list_job_versions(allocation).filter(pk__in=surplus), before)
+
+
+def expire_fetched_versions(now: datetime) -> None:
+    """Delete the files of downloaded results that are too old, or too large together. The host node does this."""
+    stored = list_versions_of_ended_work().filter(is_final=True)
+    awaited = list_open_waits().values("after")
+    awaited_series = [array.series for array in Array.objects.filter(pk__in=awaited).only("pk")]
+    expendable = stored.exclude(
+        Q(pk__in=list_unfetched_versions().values("pk"))
+        | build_starting_point_filter()
+        | Q(allocation__deployment__in=awaited)
+        | Q(allocation__deployment__series__in=awaited_series)
+    )
+    outputs = [
+        RetainedOutput(
+            Path(str(version.pk)),
+            (version.fetched_at or version.taken_at).timestamp(),
+            version.size_bytes,
+            version.allocation.owner_id,
+            ageless=version.allocation.deployment.is_array_task,
+        )
+        for version in _load_with_owners(expendable)
+    ]
+    other_bytes = (stored.aggregate(size=Sum("size_bytes"))["size"] or 0) - sum(item.size for item in outputs)
+    max_bytes = max(0, NUMBERS.results_kept_max_bytes - other_bytes)
+    expired = select_outputs_to_remove(
+        outputs, now=now.timestamp(), most_s=NUMBERS.log_kept_s, max_bytes=max_bytes
+    )
+    for keys in split_into_batches([int(output.path.name) for output in expired], BATCH_SIZE):
+        versions = ResultsVersion.objects.filter(pk__in=keys)
+        bundles = group_bundles(versions)
+        versions.update(digest="")  # the row stays, or results from elsewhere would come again
+        discard_bundles(bundles)
+
+
+def forget_lost_archives() -> None:
+    """Stop protecting results whose archive an earlier release had deleted. The host node does this."""
+    for version in ResultsVersion.objects.filter(
+        digest="", size_bytes__gt=0, fetched_at=None, is_superseded=False
+    ).select_related("allocation"):
+        if not measure_archives(version.allocation):
+            ResultsVersion.objects.filter(pk=version.pk, digest="").update(size_bytes=0)
+
+
+def free_handed_over_versions() -> None:
+    """Delete this node's files of the results that have reached the host node or the job's site."""
+    versions = ResultsVersion.objects.filter(build_handed_over_filter())
+    if is_on_worker_node():
+        versions = versions.filter(allocation__node=local_node())
+    discard_bundles(group_bundles(versions))
+
+
+def group_bundles(versions: QuerySet[ResultsVersion]) -> Bundles:
+    """Return the digests of these versions, by the folder of their store."""
+    bundles: Bundles = defaultdict(set)
+    for version in _load_with_owners(versions.exclude(digest="")):
+        bundles[ResultsStore.for_job(version.allocation).root].add(version.digest)
+    return bundles
+
+
+def _load_with_owners(versions: QuerySet[ResultsVersion]) -> Iterable[ResultsVersion]:
+    return (
+        versions.select_related("allocation__owner", "allocation__deployment")
+        .only(
+            *("digest", "size_bytes", "taken_at", "fetched_at", "allocation__owner__did"),
+            *("allocation__deployment__person", "allocation__deployment__series"),
+        )
+        .order_by()
+        .iterator()
+    )
+
+
+def discard_bundles(bundles: Bundles) -> None:
+    """Free those of the bundles that this node has, and no longer needs."""
+    for root, digests in bundles.items():
+        store = ResultsStore(root)
+        if present := list(filter(store.is_complete, digests)):
+            # A chunk that was used since may belong to an upload that is not complete yet.
+            store.discard_unused(present, max(map(store.read_transient_time, present)) or time.time())
