@@ -234,6 +234,9 @@ class ResultSource(Protocol):
     def open(self, allocation: Allocation, attempt: int | None = None) -> ResultsReader | None:
         """Return the newest that are on this node, or those of one attempt of any instance. Raise Refusal."""
 
+    def open_by_digest(self, allocation: Allocation, digest: str) -> ResultsReader | None:
+        """Return that version of the job, final or a copy, if it is on this node."""
+
     def awaited(self, allocation: Allocation) -> bool:
         """Say whether the results are still on their way from another node or site.
 

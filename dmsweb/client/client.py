@@ -21,6 +21,7 @@ from dmsweb.client.arrays import build_array_fields, fetch_array_info
 from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
+from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
@@ -279,8 +280,12 @@ class Client:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
         if previous := prepared.previous:
             previous.continue_with(submitter, request)
-            return Job(self._session, previous.id, past_attempts=previous.attempts)
-        return self._submit_job(submitter, request)
+            job = Job(self._session, previous.id, past_attempts=previous.attempts)
+        else:
+            job = self._submit_job(submitter, request)
+        if script and not task.results:
+            record_project(self._session.home, self._session.output, job.id, script.folder)
+        return job
 
     @add_hints_to_refusals()
     def deploy(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import time
 import warnings
-from collections.abc import Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path, PurePosixPath
 from typing import Literal, Self
 
 from capabilities.rules.refusal import Refusal
@@ -16,6 +16,7 @@ from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout, add_hints_to_refusals
 from dmsweb.client.files.results.downloader import ResultsDownloader, fetch_copy_notice
 from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.files.selection.download_history import find_project
 from dmsweb.client.instances import (
     choose_instance,
     fetch_instances,
@@ -174,11 +175,14 @@ class Job:
             warnings.warn(note, stacklevel=2)
         return {curve["name"]: curve for curve in metrics["curves"]}
 
-    def download(self, *paths: str, into: str | os.PathLike[str] = ".", service: str = "") -> list[Path]:
+    def download(
+        self, *paths: str, into: str | os.PathLike[str] | None = None, service: str = ""
+    ) -> list[Path]:
         """Copy results of the ended job into the folder `into`, and return where they are.
 
-        `paths` are written as in `results`; the default is all of them. Files in their way are moved aside. If some
-        are missing, the rest is copied before Refusal is raised.
+        `paths` are any parts of the results, by default those of `results`, and `into` is by default the working
+        directory. Without `results`, all that a script has written returns to its project. Files in the way are moved
+        aside. If some results are missing, the rest is copied before Refusal is raised.
 
         While the machine of an unfinished job is off, this downloads the site's copy, and warns with its age.
         """
@@ -194,10 +198,9 @@ class Job:
             raise Refusal("allocation_not_ended", f"{self.name} has not ended; call wait() first", status=409)
         if instance is None:
             raise Refusal("no_results", f"{self.name} has never run", status=409)
-        folder = Path(into).expanduser().resolve()
-        mappings = [ResultMapping.for_folder(path, folder) for path in self._choose_results(instance, paths)]
+        mappings = self._map_results(instance, paths, into)
         downloader = ResultsDownloader(self._session, mappings, from_copy=bool(notice))
-        if not downloader.download(self.id, instance["id"], only_requested=bool(paths)):
+        if not downloader.download(self.id, instance["id"]):
             raise Refusal("results_incomplete", "; ".join(dict.fromkeys(downloader.problems)), status=409)
         return [mapping.here for mapping in mappings]
 
@@ -215,18 +218,26 @@ class Job:
             raise Refusal("not_placed", f"{self.name} has no machine yet", status=409)
         return instance["id"]
 
-    def _choose_results(self, instance: answers.Allocation, paths: tuple[str, ...]) -> list[str]:
+    def _map_results(
+        self, instance: answers.Allocation, paths: Sequence[str], into: str | os.PathLike[str] | None
+    ) -> list[ResultMapping]:
         specs = self._session.deployment(self.id)["ensemble"]["V1"]["allocations"]
         spec = specs.get(instance["name"]) or specs[instance["copy_of"]]
-        declared: list[str] = spec.get("results") or []
-        if not declared:
+        changes: str = spec.get("keep_changes") or ""
+        declared = [path for path in spec.get("results") or () if path != changes]
+        if not (declared or changes):
             raise Refusal("no_results", f"{self.name} was submitted without `results`", status=409)
+        folder = Path(into or ".").expanduser().resolve()
+        if not (paths or declared):
+            project = find_project(self._session.home, self.id) if into is None else None
+            return [ResultMapping(changes, project or folder)]
         for path in paths:
-            if not path.startswith("/") and path.rstrip("/") not in declared:
+            is_declared = any(PurePosixPath(path).is_relative_to(top) for top in declared)
+            if not (changes or is_declared or path.startswith("/")):
                 raise InvalidArgument(
                     f"{path!r} is not among the results ({', '.join(declared)}); into= names the folder on this machine"
                 )
-        return list(paths) or declared
+        return [ResultMapping.for_folder(path, folder) for path in paths or declared]
 
     def stop(self, *, wait: bool = True, timeout: float | None = None) -> Self:
         """Stop the job unless it has ended, and return it. Its log and its results stay."""

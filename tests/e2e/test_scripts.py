@@ -71,6 +71,7 @@ def test_failures_say_what_to_do(site: Site, project: Path) -> None:
     missing_package = site.cli("run", "--name", "broken", "--with", "pillow", "plot.py", check=False)
     assert missing_package.returncode == 125
     assert missing_package.stderr.count("pillow was not found") == 1
+    assert "come back" not in missing_package.stderr
     (task,) = site.json("show", "broken")["allocations"]
     assert (task["reason"], task["started_at"], task["exit_code"]) == ("install_failed", None, None)
 
@@ -87,13 +88,42 @@ def test_shell_in_a_failed_script_has_its_code_and_packages(site: Site, project:
 def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> None:
     with Client(site.url, site.token) as client:
         first = client.run("train.py", ["first"], results="out")
-        site.cli(
-            "run", "--after", first.id, "--grid", "RATE=1,2", "--results", "out", "--into", "grid", "train.py"
-        )
+        site.cli("run", "--after", first.id, "--grid", "RATE=1,2", "--into", "grid", "train.py")
         first.wait().download("out")
 
     assert (project / "out/result").read_text() == "1.0 - first"
-    assert sorted(path.read_text() for path in project.glob("grid/**/result")) == ["1.0 1", "1.0 2"]
+    assert sorted(path.read_text() for path in project.glob("grid/*/results/out/result")) == [
+        "1.0 1",
+        "1.0 2",
+    ]
+
+
+def test_written_files_return_to_the_project_without_results(site: Site, project: Path) -> None:
+    change = 'open("../requirements.txt", "a").write("beta"); os.remove("../notes")'
+    write_files(project, {"tools/tune.py": f"{TRAIN}{change}", "notes": "own"})
+    os.chdir(project / "tools")
+    requirements = (project / "requirements.txt").read_text()
+
+    site.cli("run", "tune.py", "attached")
+    assert (project / "tools/out/result").read_text() == "1.0 - attached"
+    (changed,) = project.glob("requirements.txt.*")
+    assert changed.read_text() == f"{requirements}beta"
+    assert ((project / "requirements.txt").read_text(), (project / "notes").read_text()) == (
+        requirements,
+        "own",
+    )
+
+    site.cli("run", "--detach", "--name", "later", "tune.py", "detached")
+    with Client(site.url, site.token, home=site.home) as client:
+        job = client.run("tune.py", ["api"])
+        os.chdir(project.parent)
+        site.cli("deployments", "wait", "later", "--attach")
+        assert (project / "tools/out/result").read_text() == "1.0 - detached"
+        assert job.wait().download() == [project]
+        assert job.download("out/result", into="part") == [project.parent / "part/out/result"]
+    assert (project / "tools/out/result").read_text() == "1.0 - api"
+    moved = project.glob(".dms-results/earlier/*/tools/out/result")
+    assert sorted(path.read_text() for path in moved) == ["1.0 - attached", "1.0 - detached"]
 
 
 def test_schedule_runs_a_script(site: Site, project: Path) -> None:

@@ -19,13 +19,13 @@ def download_archive(
     place: Path,
     *entries: str,
     source: str = "/work/out",
-    run: str = "first",
+    attempt: int = 1,
     uploaded: Set[str] | None = None,
     began_at: float = math.inf,
 ) -> list[str]:
     """Stage and place an archive of `make_archive`, whose top is called `results`. Return the problems."""
     destination = Destination(place.resolve(), began_at)
-    origin = Origin(job_id=JOB_ID, run=run, path=source, uploaded=uploaded)
+    origin = Origin(job_id=JOB_ID, attempt=attempt, path=source, uploaded=uploaded)
     with stage_download(destination, source) as area:
         _, missing = stage_archive(
             area, make_archive(*entries, mode=0o6644), session.output, lambda size: None

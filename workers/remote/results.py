@@ -34,7 +34,7 @@ from deployments.storage.files.messages import ResultsResponse
 from deployments.storage.results.copies import NO_SPACE, TOO_LARGE, require_copy_space
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.release import require_results_destination
-from deployments.storage.results.versions import record_results
+from deployments.storage.results.versions import list_job_versions, record_results
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE, enqueue_now
 from workers.remote.logs import is_log_pending
@@ -50,7 +50,7 @@ from workers.storage.results.finding import (
     has_results_elsewhere,
 )
 from workers.storage.results.retention import drop_superseded_versions
-from workers.storage.results.store import open_version
+from workers.storage.results.store import is_version_here, open_version
 
 logger = logging.getLogger(__name__)
 DUE_MAX: Final = 1_000
@@ -66,6 +66,11 @@ class AllocationResults:
             find_final_results(allocation) if attempt is None else find_attempt_results(allocation, attempt)
         )
         return open_version(version) if version else None
+
+    def open_by_digest(self, allocation: Allocation, digest: str) -> ResultsReader | None:
+        """Return the reader of any version of the job that this node has."""
+        version = list_job_versions(allocation).filter(digest=digest).first()
+        return open_version(version) if version and is_version_here(version) else None
 
     def awaited(self, allocation: Allocation) -> bool:
         """Say whether the results are still on their way. Large ones of an earlier release begin their conversion."""

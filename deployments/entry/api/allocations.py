@@ -58,6 +58,7 @@ from deployments.storage.results.api import (
     describe_results_copy,
     send_results,
 )
+from deployments.storage.results.incremental.api import INCREMENTAL_RESULTS_ACTIONS, IncrementalResultsMixin
 from deployments.storage.results.views import build_copy_response
 from node.actors.rules.shapes import build_annotation_schema
 from node.machine.services.kept_containers import build_kept_size_expression
@@ -247,7 +248,11 @@ class AllocationListSerializer(serializers.Serializer[None]):
 
 @extend_schema_view(list=extend_schema(parameters=[AllocationListSerializer]))
 class AllocationViewSet(
-    BehaviorViewSet, FilesMixin, NewestResultsMixin, viewsets.ReadOnlyModelViewSet[Allocation]
+    BehaviorViewSet,
+    FilesMixin,
+    NewestResultsMixin,
+    IncrementalResultsMixin,
+    viewsets.ReadOnlyModelViewSet[Allocation],
 ):
     """Allocations: the workloads of deployments."""
 
@@ -259,6 +264,7 @@ class AllocationViewSet(
         "use": "/dms/node/allocation/stats",
         **dict.fromkeys(FILES_ACTIONS, EXEC),
         **dict.fromkeys(NEWEST_RESULTS_ACTIONS, EXEC),
+        **dict.fromkeys(INCREMENTAL_RESULTS_ACTIONS, EXEC),
         "": "/dms/node/allocations/list",
     }
     verbs: ClassVar = {
@@ -309,12 +315,16 @@ class AllocationViewSet(
         """Name the allocation by its id, which begins with that of its deployment."""
         return {"id": self.key.partition("_")[0], "allocation_name": self.key}
 
-    def get_file_browser(self, request: Request, pk: str) -> FileBrowser:
-        """Return the files of an allocation that runs, or that has ended and left results."""
+    def get_readable_allocation(self, request: Request) -> Allocation:
+        """Return the instance if the caller may read its files."""
         allocation = self.get_object()
         require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
+        return allocation
+
+    def get_file_browser(self, request: Request, pk: str) -> FileBrowser:
+        """Return the files of an allocation that runs, or that has ended and left results."""
         return FileBrowser(
-            allocation=allocation,
+            allocation=self.get_readable_allocation(request),
             identity=get_caller_identity(request),
             source="rest",
             remote_addr=get_caller_address(request),
@@ -368,24 +378,19 @@ class AllocationViewSet(
     @action(detail=True, filterset_fields=(), search_fields=())
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
-        allocation = self.get_object()
-        require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
-        return send_results(request, allocation)
+        return send_results(request, self.get_readable_allocation(request))
 
     @extend_schema(responses={200: build_annotation_schema(ResultsCopyFacts)})
     @action(detail=True, url_path="results/copy", filterset_fields=(), search_fields=())
     def results_copy(self, request: Request, pk: str = "") -> Response:
         """Say how old the site's copy of the results is, while the allocation's machine is off."""
-        allocation = self.get_object()
-        require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
-        return Response(describe_results_copy(allocation))
+        return Response(describe_results_copy(self.get_readable_allocation(request)))
 
     @extend_schema(parameters=[FILE_PARAMETER], responses=RESULTS_RESPONSES)
     @action(detail=True, url_path="results/copy/content", filterset_fields=(), search_fields=())
     def results_copy_content(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the site's copy of the results as a tar archive, while the allocation's machine is off."""
-        allocation, identity = self.get_object(), get_caller_identity(request)
-        require_deployment_access(identity, allocation.deployment, EXEC)
+        allocation, identity = self.get_readable_allocation(request), get_caller_identity(request)
         return build_copy_response(allocation, identity, request.query_params.get("file", ""))
 
     @extend_schema(responses=JobMetricsSerializer)

@@ -29,6 +29,7 @@ from deployments.operations.array.services import (
 from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.fields.allocations import AllocationSpec
 from deployments.submission import gate
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, parse_submitted_file
@@ -208,9 +209,16 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
     specs = deserialize_ensemble(array.ensemble).allocations.values()
     return messages.ArrayInfoResponse(
         array=_serialize_array(array, call.invoker),
-        results={spec.name: list(spec.results) for spec in specs},
+        results={spec.name: _list_downloaded_paths(spec) for spec in specs},
         tasks=serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
     )
+
+
+def _list_downloaded_paths(spec: AllocationSpec) -> list[str]:
+    """Return the named results. A script without any returns the changes in its folder, and an image does not."""
+    if spec.keep_changes and spec.workload.python and not spec.named_results:
+        return [f"{spec.keep_changes}/."]
+    return list(spec.named_results)
 
 
 def _serialize_array(array: Array, viewer: Identity) -> messages.ArrayView:

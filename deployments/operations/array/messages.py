@@ -168,7 +168,8 @@ class ArrayInfoResponse(ArrayResponse):
     """The array, and tasks in the order of their indices."""
 
     results: dict[str, list[str]] = Field(
-        alias="Results", description="The paths that the site keeps, by allocation."
+        alias="Results",
+        description="The results to download, by allocation. With `/.` at its end, a path means a folder's content.",
     )
     tasks: list[TaskView] = Field(alias="Tasks")
 

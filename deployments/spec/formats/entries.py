@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import groupby, repeat
 from json.encoder import encode_basestring_ascii as quoted
-from typing import Final
+from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 
@@ -103,6 +103,14 @@ class BundleEntry:
         """Return the entry of a line; raise InvalidBundleError if it is none."""
         try:
             document = json.loads(line)
+        except (ValueError, RecursionError) as error:
+            raise _build_no_entry_error(error) from None
+        return cls.from_document(document)
+
+    @classmethod
+    def from_document(cls, document: Any) -> BundleEntry:
+        """Return the entry of a line's JSON value; raise InvalidBundleError if it is none."""
+        try:
             kind = document["type"]
             entry = cls(
                 path=_encode_file_name(document["path"]),
@@ -120,7 +128,7 @@ class BundleEntry:
                 owner=tuple(document["owner"]) if "owner" in document else None,
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            raise InvalidBundleError(f"no entry of a folder: {type(error).__name__}: {error}"[:200]) from None
+            raise _build_no_entry_error(error) from None
         entry.validate()
         return entry
 
@@ -163,6 +171,10 @@ class BundleEntry:
             and _is_count(at, BUNDLE_CHUNK_BYTES - self.size)
             and not more
         )
+
+
+def _build_no_entry_error(error: Exception) -> InvalidBundleError:
+    return InvalidBundleError(f"no entry of a folder: {type(error).__name__}: {error}"[:200])
 
 
 def describe_link_escape(to: bytes, depth: int) -> str:

@@ -145,11 +145,10 @@ class AttemptResults:
     def list_losses_below(self, path: str) -> list[str]:
         """Return the sentences about lost content that a copy of the folder at `path` may lack."""
         folder = normalize_from_root(path).rstrip("/") + "/"
-        others = [
-            place
-            for place in filter(None, self.places)
-            if not (folder.startswith(f"{place}/") or place.startswith(folder))
-        ]
+        places = list(filter(None, self.places))
+        # A named path is stored by itself, so it lacks nothing of what the folder around it has lost.
+        nearest = max((place for place in places if folder.startswith(f"{place}/")), key=len, default="")
+        others = [place for place in places if place != nearest and not place.startswith(folder)]
         return [
             omission.text for omission in self.omissions if omission.is_loss and omission.path not in others
         ]

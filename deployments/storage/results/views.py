@@ -36,6 +36,18 @@ def build_results_response(
     With a `place`, it has only this file or folder: an absolute path, or a path as the ensemble writes it. Otherwise it
     may begin at `offset`.
     """
+    reader = require_final_results(allocation)
+    if place:
+        response = _build_archive_response(allocation, identity, _pack_path(reader, place))
+    else:
+        response = _build_archive_response(allocation, identity, reader.pack(b"", b"", offset))
+        response.headers["Content-Length"] = str(max(0, reader.measure_archive(b"", b"") - offset))
+    response.headers["ETag"] = f'"{reader.version.digest}"'
+    return response
+
+
+def require_final_results(allocation: Allocation) -> ResultsReader:
+    """Return the results of an ended allocation. Raise Refusal if they are not here, with the reason."""
     source = get_results_source()
     if source.awaited(allocation):
         raise Refusal(
@@ -47,24 +59,24 @@ def build_results_response(
         )
     if (reader := source.open(allocation)) is None:
         raise _build_no_results_refusal(allocation)
-    if place:
-        response = _build_archive_response(allocation, identity, _pack_path(reader, place))
-    else:
-        response = _build_archive_response(allocation, identity, reader.pack(b"", b"", offset))
-        response.headers["Content-Length"] = str(max(0, reader.measure_archive(b"", b"") - offset))
-    response.headers["ETag"] = f'"{reader.version.digest}"'
-    return response
+    return reader
 
 
 def build_attempt_results_response(
     allocation: Allocation, identity: Identity, attempt: int, place: str
 ) -> HttpResponseBase:
     """Return a tar archive with the results of one attempt, or with one file or folder of them."""
+    reader = require_attempt_results(allocation, attempt)
+    return _build_archive_response(allocation, identity, _pack_path(reader, place))
+
+
+def require_attempt_results(allocation: Allocation, attempt: int) -> ResultsReader:
+    """Return the results of one attempt. Raise Refusal if they are not here."""
     if (reader := get_results_source().open(allocation, attempt)) is None:
         detail = f"this site does not have the results of attempt {attempt} of {allocation.name}"
         hint = "the timeline names the attempts that left results; those that a later attempt continued are deleted"
         raise Refusal("no_results", detail, status=409, hint=hint)
-    return _build_archive_response(allocation, identity, _pack_path(reader, place))
+    return reader
 
 
 def require_offline_results(allocation: Allocation) -> OfflineResults:
@@ -81,28 +93,41 @@ def build_copy_response(allocation: Allocation, identity: Identity, place: str) 
     return _build_archive_response(allocation, identity, _pack_path(reader, place))
 
 
-def _build_archive_response(
-    allocation: Allocation, identity: Identity, chunks: Iterator[bytes]
+def build_checked_stream(
+    allocation: Allocation, identity: Identity, chunks: Iterator[bytes], content_type: str
 ) -> HttpResponseBase:
+    """Return a download that ends when the caller loses the right to the allocation's files."""
     response = CheckedStream(
         ThreadedChunkStream(coalesce_chunks(chunks), threading.Event(), DOWNLOADS.acquire((identity.pk,))),
         check=partial(find_allocation_refusal, allocation_id=allocation.pk, path=EXEC),
-        content_type="application/x-tar",
-    )
-    response.headers["Content-Disposition"] = (
-        f'attachment; filename="{format_safe_file_stem(allocation, "results")}.tar"'
+        content_type=content_type,
     )
     response.headers["X-Content-Type-Options"] = "nosniff"
     return response
 
 
+def _build_archive_response(
+    allocation: Allocation, identity: Identity, chunks: Iterator[bytes]
+) -> HttpResponseBase:
+    response = build_checked_stream(allocation, identity, chunks, "application/x-tar")
+    response.headers["Content-Disposition"] = (
+        f'attachment; filename="{format_safe_file_stem(allocation, "results")}.tar"'
+    )
+    return response
+
+
 def _pack_path(reader: ResultsReader, path: str) -> Iterator[bytes]:
     """Return the archive of a file or folder, called by its last name; of all results without a path."""
-    declared = reader.version.paths
-    if path in declared and path not in reader.version.place_by_path:
-        raise Refusal("no_results", "it was not there when the command ended", status=409)
+    top = resolve_results_path(reader, path)
     last_name = posixpath.basename(posixpath.normpath(f"/{reader.make_absolute(path)}"))
-    return reader.pack(reader.resolve(path), os.fsencode(last_name))
+    return reader.pack(top, os.fsencode(last_name))
+
+
+def resolve_results_path(reader: ResultsReader, path: str) -> bytes:
+    """Return the reader's name for a path. Raise Refusal if the results do not have it."""
+    if path in reader.version.paths and path not in reader.version.place_by_path:
+        raise Refusal("no_results", "it was not there when the command ended", status=409)
+    return reader.resolve(path)
 
 
 def _build_no_results_refusal(allocation: Allocation) -> Refusal:

@@ -17,6 +17,7 @@ from dmsweb.cli.run.watch import RunWatcher, StopPolicy
 from dmsweb.client import answers
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.files.selection.download_history import find_project
 from dmsweb.client.instances import fetch_instances, format_deployment_state
 from dmsweb.client.retry import is_transient
 from dmsweb.client.time_limit import compute_deadline, limit_requests
@@ -39,7 +40,7 @@ class WaitResult(TypedDict):
     "--attach",
     is_flag=True,
     help="Print the output of a job from its beginning, and exit with its exit code, as run does. "
-    "Ctrl-C does not stop the job.",
+    "A script's results return to its project. Ctrl-C does not stop the job.",
 )
 @click.option(
     "--results",
@@ -58,10 +59,13 @@ def wait(
     if (attach or results) and len(deployments) > 1:
         raise click.UsageError("--attach and --results take one job")
     deadline = compute_deadline(timeout)
-    downloader = ResultsDownloader(session, list(map(ResultMapping.parse, results))) if results else None
     with limit_requests(deadline):
         documents = [session.deployment(key) for key in deployments]
     key = documents[0]["id"]
+    mappings = list(map(ResultMapping.parse, results))
+    if attach and not results and (project := find_project(session.home, key)):
+        mappings = [ResultMapping.for_project(project)]
+    downloader = ResultsDownloader(session, mappings) if mappings else None
     if (attach or results) and len(documents[0]["ensemble"]["V1"]["allocations"]) > 1:
         raise click.UsageError(
             f"--attach and --results take a single job, but {deployments[0]} has several services"

@@ -5,31 +5,40 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, cast
 
 import click
 
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.formats.archives import (
     InvalidArchiveError,
     coalesce_chunks,
-    open_chunk_stream,
     sanitize_archive,
 )
 from deployments.spec.formats.entries import describe_link_escape
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.paths import normalize_from_root
+from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
-from dmsweb.client.files.results.downloader import iter_response_chunks
+from dmsweb.client.files.results.downloader import fetch_copy_notice, fetch_results_record
+from dmsweb.client.files.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.files.results.placement import Destination, Origin
-from dmsweb.client.files.results.receiving import place_download, stage_archive, stage_download
+from dmsweb.client.files.results.receiving import (
+    place_download,
+    receive_manifest,
+    stage_archive,
+    stage_download,
+)
 from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.files.selection.named_paths import require_included_paths
+from dmsweb.client.instances import choose_instance, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.retry import retry_while_unreachable
 from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
@@ -94,7 +103,11 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
 
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
-    with RemoteFileOperation.for_allocation(session, deployment, "pack", path) as operation:
+    operation = RemoteFileOperation.for_allocation(session, deployment, "pack", path)
+    job = None if target == STREAM else _fetch_job(session, operation.allocation_id)
+    if job and (code := _download_stored(session, job, path, target)) is not None:
+        return code
+    with operation:
         operation.end_input()
         facts = operation.read_header()
         if notice := facts.get("notice"):
@@ -107,7 +120,6 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                         sys.stdout.buffer.write(chunk)
                     sys.stdout.buffer.flush()
                     return operation.finish()
-                job = _fetch_job(session, operation.allocation_id)
                 totals, left_out = _receive_archive(
                     session, job, operation.open_output(), path, target, on_progress
                 )
@@ -142,7 +154,7 @@ def _receive_archive(
         )
         return totals, left_out
     destination = Destination(_resolve_target(path, target))
-    origin = Origin(job_id=job["deployment_id"], run=job["id"], path=normalize_from_root(path))
+    origin = Origin(job_id=job["deployment_id"], attempt=job["attempt"], path=normalize_from_root(path))
     with stage_download(destination, origin.path) as area:
         totals, left_out = stage_archive(area, archive, session.output, on_progress)
         place_download(session, area, origin, destination)
@@ -150,19 +162,57 @@ def _receive_archive(
 
 
 def _download_attempt(session: Session, name: str, path: str, target: str, attempt: int) -> int:
-    deployment, _, allocation = name.partition("/")
-    query = {"attempt": str(attempt), "allocation": allocation, "file": path}
-    job_id, destination = session.deployment(deployment)["id"], Destination(_resolve_target(path, target))
-    origin = Origin(job_id=job_id, run=f"{job_id}/{attempt}", path=normalize_from_root(path))
-    with (
-        session.client.open_transfer(f"/deployments/{job_id}/results/earlier/", params=query) as response,
-        _show_progress(session, None) as on_progress,
-        stage_download(destination, origin.path) as area,
-    ):
-        archive = open_chunk_stream(iter_response_chunks(response))
-        totals, left_out = stage_archive(area, archive, session.output, on_progress)
-        place_download(session, area, origin, destination)
-    return _report_copy(session, totals, target, left_out)
+    key, _, service = name.partition("/")
+    deployment = session.deployment(key)
+    specs = deployment["ensemble"]["V1"]["allocations"]
+    with_results = [name for name, spec in specs.items() if spec.get("results") or spec.get("keep_changes")]
+    service = service or (with_results[0] if len(with_results) == 1 else "")
+    if (job := choose_instance(fetch_instances(session, deployment["id"]), service)) is None:
+        raise Refusal("no_results", f"{key} has never run", status=409)
+    query = {"path": normalize_from_root(path), "attempt": str(attempt)}
+    with closing(RemoteManifest.fetch(session, job["id"], query)) as manifest:
+        record = fetch_results_record(session, job["id"], attempt)
+        return _copy_manifest(manifest, session, job, record, _resolve_target(path, target), target)
+
+
+def _download_stored(session: Session, job: answers.Allocation, path: str, target: str) -> int | None:
+    """Copy from the results that the site has. Return None if the files are elsewhere, or the site has to say why."""
+    notice = fetch_copy_notice(session, job["id"])
+    if not notice and job["status"] not in ALLOCATION_TERMINAL:
+        return None
+    record = AttemptResults() if notice else fetch_results_record(session, job["id"])
+    if record.resolve_retained_path(path):
+        return None
+    query = {"path": normalize_from_root(path), "copy": str(bool(notice)).lower()}
+    try:
+        manifest = RemoteManifest.fetch(session, job["id"], query)
+    except Refusal as refusal:
+        if refusal.code in ("no_results", "no_results_copy", "results_awaited"):
+            return None
+        raise
+    with closing(manifest):
+        if notice:
+            session.output.log(notice)
+        return _copy_manifest(manifest, session, job, record, _resolve_target(path, target), target)
+
+
+def _copy_manifest(
+    manifest: RemoteManifest,
+    session: Session,
+    job: answers.Allocation,
+    record: AttemptResults,
+    place: Path,
+    target: str,
+) -> int:
+    staged, _ = receive_manifest(manifest, job["deployment_id"], Destination(place), retry_while_unreachable)
+    header = manifest.header
+    if not staged.missing:
+        with suppress(Refusal):  # the site then only keeps them for longer
+            report_fetched(session, job["id"], header.version, [header.path])
+    losses = record.list_losses_below(header.path) if place.is_dir() else []
+    return _report_copy(
+        session, {"files": staged.files, "bytes": staged.size}, target, staged.missing + losses
+    )
 
 
 def _fetch_job(session: Session, allocation_id: str) -> answers.Allocation | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,7 @@ from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.job_secrets import add_secrets
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
@@ -205,7 +207,8 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--results",
     multiple=True,
     metavar="PATH[:HERE]",
-    help="Bring this file or folder back when the command has ended, also after a failure. May be repeated.",
+    help="Bring this file or folder back when the command has ended, also after a failure. May be repeated. "
+    "Default for a script: all that it has created or changed in its project.",
 )
 @click.option(
     "--executor",
@@ -353,6 +356,8 @@ def run(
             disk=disk or DISK,
             **options,
         )
+        if script and not results and replace(task, has_upload=True).keeps_changes:
+            result_mappings = [ResultMapping.for_project(script.folder)]
         inputs = TaskInputs.collect(script, folder, include, secrets)
         downloader = (
             ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
@@ -394,6 +399,8 @@ def run(
                 submit_schedule(session, payload | times, yes=yes)
                 return
             key = _submit_job(session, prepared, payload, yes=yes)
+        if script and any(mapping.is_implied for mapping in result_mappings):
+            record_project(session.home, session.output, key, script.folder)
         if detach:
             document = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
             session.show(document, key)

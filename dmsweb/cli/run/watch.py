@@ -81,7 +81,7 @@ def _is_hangup(number: int) -> bool:
 
 def format_attach_command(deployment_id: str, mappings: Sequence[ResultMapping]) -> str:
     """Return the words that name the command which follows a job to its end and downloads these results."""
-    options = ["--attach", *(mapping.format_option() for mapping in mappings)]
+    options = ["--attach", *(mapping.format_option() for mapping in mappings if not mapping.is_implied)]
     purpose = "to attach and download the results" if mappings else "to attach"
     return f"{purpose}: {DMS} deployments wait {deployment_id[:8]} {' '.join(options)}"
 
@@ -395,7 +395,8 @@ class RunWatcher:
         return self._results.download(self._key, allocation_id, deadline=deadline)
 
     def _delete_deployment(self) -> None:
-        if self._output.missing or (self._results is not None and not self._results.is_all_saved):
+        results = self._results
+        if self._output.missing or (results and (results.has_misplaced_results or not results.is_all_saved)):
             self._progress.log(
                 f"the deployment stays, because not all has come back: {DMS} delete {self._key[:8]} deletes it"
             )

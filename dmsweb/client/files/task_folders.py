@@ -63,12 +63,15 @@ class TaskFolders:
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(parents=True)
         # Each allocation is tried, also after one that lacks something.
-        complete = all([self._download_allocation(task, key, new) for key in task["Allocations"]])  # noqa: C419
+        downloads: list[ResultsDownloader] = []
+        complete = all([self._download_allocation(task, key, new, downloads) for key in task["Allocations"]])  # noqa: C419
         (new / RECORD).write_text(json.dumps(task | {"Whole": complete}, indent=2) + "\n")
         if place.exists():
             create_ignored_folder(self.root / EARLIER)
             self._move_folder(place, Path(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER)))
         self._move_folder(new, place)
+        for download in downloads:  # not earlier, because a later call deletes a folder that has no name yet
+            download.confirm_arrival()
         (self.lacking.discard if complete else self.lacking.add)(task["Index"])
 
     def _move_folder(self, folder: Path, place: Path) -> None:
@@ -79,7 +82,9 @@ class TaskFolders:
             for path in chain((root, place.parent, place), place.rglob("*")):
                 history.record(path, root, run="")
 
-    def _download_allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
+    def _download_allocation(
+        self, task: answers.TaskView, key: str, folder: Path, downloads: list[ResultsDownloader]
+    ) -> bool:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""
         name = key.rpartition(".")[2]
         if len(self._results) > 1:
@@ -96,13 +101,16 @@ class TaskFolders:
                 session.output.report_problem(f"{prefix}its {stream} did not come back: {refusal.detail}")
                 complete = False
         wanted = [
-            ResultMapping(path, folder / "results" / make_safe_relative_path(path))
+            ResultMapping(path, folder / "results", is_implied=True)
+            if path.endswith("/.")
+            else ResultMapping(path, folder / "results" / make_safe_relative_path(path))
             for path in self._results.get(name, ())
         ]
         if not wanted:
             return complete
         results = ResultsDownloader(session, wanted, prefix)
-        downloaded = results.download(task["Deployment"], key)
+        downloads.append(results)
+        downloaded = results.download_unconfirmed(task["Deployment"], key)
         # A task that has failed need not have left any results.
         return complete and (downloaded or (task["State"] != "done" and results.is_all_saved))
 

@@ -30,7 +30,7 @@ PORTS = {"index": 8801, "hub": 8802}
 VARIABLES = f"UV_DEFAULT_INDEX=http://{INTERNET}:8801/simple HF_ENDPOINT=http://{INTERNET}:8802"
 IMAGE = replace(PYTHON, tools=PYTORCH_LIBRARIES, layout=f"ENV {VARIABLES}\n{PYTHON.layout}")
 WHEELS = Wheels((TORCH, "transformers", "accelerate"))
-COMMAND = ("run", "--gpu", "1", "--secret", "HF_TOKEN", "--results", "out", "train.py")
+COMMAND = ("run", "--gpu", "1", "--secret", "HF_TOKEN", "train.py")
 PRIVATE = "a-private-word"
 TRAINING_S = 600
 

@@ -200,6 +200,8 @@ TEAM_V: api/v1/allocations/(?P<pk>[/]+)/ api/v1/allocations/(?P<pk>[/]+)/attempt
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<pk>[/]+)/results/newest/content/
 TEAM_D: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
+TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/manifest/ api/v1/allocations/(?P<pk>[/]+)/results/chunks/
+TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/results/fetched/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/use/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/metrics/ deployments/<str:pk>/metrics/
@@ -359,6 +361,8 @@ USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/
 USE: api/v1/allocations/(?P<pk>[/]+)/files/content/ api/v1/allocations/(?P<pk>[/]+)/results/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<pk>[/]+)/results/newest/content/
 USE: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
+USE: api/v1/allocations/(?P<pk>[/]+)/results/manifest/ api/v1/allocations/(?P<pk>[/]+)/results/chunks/
+USE: POST:api/v1/allocations/(?P<pk>[/]+)/results/fetched/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 USE: deployments/<str:pk>/files/<str:allocation>/ deployments/<str:pk>/open/<str:allocation>/<int:port>/
 USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/

@@ -6,7 +6,6 @@ Each further line is a `ScannedEntry`. A file's content follows its line, and th
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -17,6 +16,7 @@ from collections.abc import Iterator
 from typing import Final, NotRequired, TypedDict
 
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, FolderEntry, Tree
+from workers.storage.browse.writers import detect_writer
 
 # Entries without content: a file whose signature the request lists, and anything that vanished or cannot be read.
 UNCHANGED, UNREADABLE = "unchanged", "unreadable"
@@ -137,7 +137,7 @@ class Scanner:
 
     def _is_stable(self, handle: int, before: os.stat_result) -> bool:
         """Return whether the file is as it was before the read. Its writer may only be pausing, so wait for that."""
-        if (wait_s := self._compute_unsettled_s(before)) and _may_have_writer(handle):
+        if (wait_s := self._compute_unsettled_s(before)) and detect_writer(handle) is not False:
             self._budget_s -= wait_s
             if self._budget_s < 0:
                 return False
@@ -148,16 +148,6 @@ class Scanner:
     def _compute_unsettled_s(self, status: os.stat_result) -> float:
         """Return how much longer the file has to stay unchanged."""
         return min(self._settle_s, max(0.0, status.st_ctime + self._settle_s - time.time()))
-
-
-def _may_have_writer(handle: int) -> bool:
-    """Return False if certainly no process has the file open for writing. Only then does Linux grant a read lease."""
-    try:
-        fcntl.fcntl(handle, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-        fcntl.fcntl(handle, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except OSError:
-        return True
-    return False
 
 
 def _list_children(folder: int, path: str) -> Iterator[tuple[int, str, str]]:

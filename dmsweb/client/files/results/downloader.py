@@ -1,30 +1,28 @@
-"""Downloads the stored results of a job for `run`, `wait`, arrays and the Python API."""
+"""Downloads the stored results of a job for `run`, `wait`, `cp`, arrays and the Python API."""
 
 from __future__ import annotations
 
-import posixpath
 import shlex
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from functools import partial
 from typing import TypeVar
 
-from urllib3 import BaseHTTPResponse
-from urllib3.exceptions import HTTPError
-
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.results import AttemptResults
+from dmsweb.client.files.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.results.placement import Destination, Origin
-from dmsweb.client.files.results.receiving import place_download, stage_archive, stage_download
+from dmsweb.client.files.results.placement import Destination
+from dmsweb.client.files.results.receiving import receive_manifest
 from dmsweb.client.optional_requests import is_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import FOLDER
 from dmsweb.client.waiting import retry_during_outage
-from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
+from workers.storage.browse.tree import FileOperationError
 
 PAUSE_S = 0.5
 Result = TypeVar("Result")
@@ -45,111 +43,133 @@ class ResultsDownloader:
         *,
         from_copy: bool = False,
     ) -> None:
-        self._from_copy = from_copy
-        self._problem_prefix = problem_prefix
         self.mappings = mappings
-        # The site has something that this machine has not got.
-        self._left_on_site = False
-        self._session = session
         self.problems: list[str] = []
+        # This machine's disk has all that the site could give of the mapped paths.
+        self.is_all_saved = True
+        # A mapped path is missing, and the job has written elsewhere in its folder.
+        self.has_misplaced_results = False
+        self._session, self._problem_prefix = session, problem_prefix
+        self._query = {"copy": "true"} if from_copy else {}
         self._began_at = time.time()
+        self._deadline: float | None = None
+        # The absolute paths that have arrived, by allocation and version.
+        self._arrived: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         for mapping in mappings:  # a link in the way is refused before the job runs for days
             mapping.resolve_destination()
 
-    def download(
-        self, deployment: str, allocation: str, *, only_requested: bool = False, deadline: float | None = None
-    ) -> bool:
-        """Unpack the results of an ended allocation. Return whether all have come; the others are named.
+    def download(self, deployment: str, allocation: str, *, deadline: float | None = None) -> bool:
+        """Bring the results of an ended allocation. Return whether all have come; the others are named.
 
-        With `only_requested`, what the allocation's other results lack does not count. With a `deadline`, the
-        download is part of a wait: until then it outlasts outages of the site, and then it gives up.
+        With a `deadline`, the download is part of a wait: until then it outlasts outages of the site.
         """
-        for mapping in self.mappings:
-            try:
-                self._retry(partial(self._download_path, allocation, mapping, deployment, deadline), deadline)
-            except (Refusal, FileOperationError, OSError) as error:
-                detail = error.detail if isinstance(error, Refusal) else str(error)
-                self.problems.append(f"{mapping.path} did not come back: {detail}")
-                self._left_on_site |= not isinstance(error, Refusal) or error.code != "no_results"
-        if self._from_copy:
-            return not self.problems
-        # The timeline says what the node could not store.
-        events = self._retry(
-            lambda: self._session.pages("/events/", allocation=allocation, kind="results"), deadline
+        is_complete = self.download_unconfirmed(deployment, allocation, deadline=deadline)
+        self.confirm_arrival()
+        return is_complete
+
+    def download_unconfirmed(
+        self, deployment: str, allocation: str, *, deadline: float | None = None
+    ) -> bool:
+        """Do the same for a caller that still has to move the files, and then calls `confirm_arrival`."""
+        self._deadline = deadline
+        absent = [
+            mapping for mapping in self.mappings if not self._download_path(deployment, allocation, mapping)
+        ]
+        left = AttemptResults() if self._query else self._fetch_record(allocation)
+        arrived = [path for paths in self._arrived.values() for path in paths]
+        losses = [text for path in arrived for text in left.list_losses_below(path)]
+        if absent or not arrived:
+            losses = left.losses
+        self.has_misplaced_results = (
+            bool(absent) and FOLDER in left.places and self._has_other_files(allocation)
         )
-        left = AttemptResults.parse(events[0]["data"]) if events else AttemptResults()
-        self.problems += self._list_requested_losses(left) if only_requested else left.left_out
+        self.problems += losses
         for text in dict.fromkeys(self.problems):
             self._session.output.report_problem(self._problem_prefix + text)
-        places = [*filter(None, left.places if self._left_on_site else ()), *left.retained_paths]
-        self._left_on_site |= bool(left.retained_paths)
+        retained = left.retained_paths if losses else []
+        places = [*filter(None, () if self.is_all_saved else left.places), *retained]
+        self.is_all_saved &= not retained
         for place in dict.fromkeys(places):
+            self._session.output.log(f"the site keeps them: {_format_copy_command(deployment, place)}")
+        if self.has_misplaced_results:
             self._session.output.log(
-                f"the site keeps them: {DMS} deployments cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
+                f"the job has written other files: {_format_copy_command(deployment, FOLDER)}"
             )
         return not self.problems
 
-    def _retry(self, request: Callable[[], Result], deadline: float | None) -> Result:
-        if deadline is None:
-            return retry_while_unreachable(request)
-        return retry_during_outage(self._session, request, deadline)
+    def confirm_arrival(self) -> None:
+        """Tell the site what is here. If that fails, it only keeps the results for longer."""
+        for (allocation, version), paths in self._arrived.items():
+            with suppress(Refusal):
+                report_fetched(self._session, allocation, version, paths)
 
-    def _list_requested_losses(self, left: AttemptResults) -> list[str]:
-        paths: list[str] = []
-        for mapping in self.mappings:
-            # Only the node knew where a relative path begins. If no place ends in it, every loss counts.
-            matching = [place for place in left.places if place.endswith(f"/{mapping.path}")]
-            paths += [mapping.path] if mapping.path.startswith("/") else matching or ["/"]
-        return [text for path in paths for text in left.list_losses_below(path)]
-
-    @property
-    def is_all_saved(self) -> bool:
-        """Whether this machine's disk has all that the site could give, so that the site's copy may be deleted."""
-        return not self._left_on_site
-
-    def _download_path(
-        self, allocation: str, mapping: ResultMapping, job_id: str, deadline: float | None
-    ) -> None:
-        session, destination = self._session, Destination(mapping.resolve_destination(), self._began_at)
-        origin = Origin(
-            job_id=job_id, run=allocation, path=posixpath.normpath(posixpath.join(FOLDER, mapping.path))
-        )
-        resource = f"/allocations/{allocation}/results/{'copy/content/' if self._from_copy else ''}"
-        with (
-            _open_results_archive(session, resource, mapping.path, deadline) as response,
-            stage_download(destination, origin.path) as area,
-        ):
-            with session.output.track_transfer(f"fetching {mapping.path}") as progress:
-                archive = open_chunk_stream(iter_response_chunks(response))
-                _, missing = stage_archive(area, archive, session.output, progress.add)
-            self.problems += [f"left out: {text}" for text in missing]
-            self._left_on_site |= bool(missing)
-            self.problems += place_download(session, area, origin, destination)
-
-
-def iter_response_chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
-    """Yield the body of a download. Raise Refusal if the connection breaks."""
-    try:
-        yield from iter(partial(response.read, CHUNK_BYTES), b"")
-    except HTTPError:
-        raise Refusal("connection_lost", "the site broke off before the end") from None
-
-
-def _open_results_archive(
-    session: SiteSession, resource: str, path: str, deadline: float | None
-) -> BaseHTTPResponse:
-    """Open the archive, as soon as the site has it: from another site it needs a while."""
-    reported = ""
-    while True:
+    def _download_path(self, job_id: str, allocation: str, mapping: ResultMapping) -> bool:
+        """Bring one path, or note why not. Return False if the results do not have it."""
         try:
-            return session.client.open_transfer(resource, params={"file": path})
+            destination = Destination(mapping.resolve_destination(), self._began_at)
+            with closing(self._retry(partial(self._await_manifest, allocation, mapping.path))) as manifest:
+                staged, displaced = receive_manifest(manifest, job_id, destination, self._retry)
+        except (Refusal, FileOperationError, OSError) as error:
+            is_absent = isinstance(error, Refusal) and error.code == "no_results"
+            if not (is_absent and mapping.is_implied and not self._has_started(allocation)):
+                detail = error.detail if isinstance(error, Refusal) else str(error)
+                self.problems.append(f"{mapping.path} did not come back: {detail}")
+            self.is_all_saved &= is_absent
+            return not is_absent
+        self.problems += [*(f"left out: {text}" for text in staged.missing), *displaced]
+        if staged.missing:
+            self.is_all_saved = False
+        else:
+            self._arrived[allocation, manifest.header.version].append(manifest.header.path)
+        return True
+
+    def _await_manifest(self, allocation: str, path: str) -> RemoteManifest:
+        """Return the manifest as soon as the site has the results: from another site they need a while."""
+        reported, deadline = "", self._deadline
+        while True:
+            try:
+                return RemoteManifest.fetch(self._session, allocation, {"path": path, **self._query})
+            except Refusal as refusal:
+                if refusal.code != "results_awaited" or (
+                    deadline is not None and time.monotonic() > deadline
+                ):
+                    raise
+                if refusal.detail != reported:
+                    self._session.output.log(refusal.detail)
+                    reported = refusal.detail
+            time.sleep(PAUSE_S)
+
+    def _fetch_record(self, allocation: str) -> AttemptResults:
+        return self._retry(partial(fetch_results_record, self._session, allocation))
+
+    def _has_started(self, allocation: str) -> bool:
+        return bool(self._retry(lambda: self._session.get(f"/allocations/{allocation}/"))["started_at"])
+
+    def _has_other_files(self, allocation: str) -> bool:
+        try:
+            with closing(self._await_manifest(allocation, FOLDER)) as manifest:
+                version = manifest.header.version
+            return not report_fetched(
+                self._session, allocation, version, self._arrived.get((allocation, version), [])
+            )
         except Refusal as refusal:
-            if refusal.code != "results_awaited" or (deadline is not None and time.monotonic() > deadline):
-                raise
-            if refusal.detail != reported:
-                session.output.log(refusal.detail)
-                reported = refusal.detail
-        time.sleep(PAUSE_S)
+            return refusal.code != "no_results"
+
+    def _retry(self, request: Callable[[], Result]) -> Result:
+        if self._deadline is None:
+            return retry_while_unreachable(request)
+        return retry_during_outage(self._session, request, self._deadline)
+
+
+def _format_copy_command(deployment: str, place: str) -> str:
+    return f"{DMS} deployments cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
+
+
+def fetch_results_record(session: SiteSession, allocation: str, attempt: int | None = None) -> AttemptResults:
+    """Return what the timeline says about the results of an attempt, by default the last one."""
+    events = session.pages("/events/", allocation=allocation, kind="results")
+    records = (AttemptResults.parse(event["data"]) for event in events)
+    return next((record for record in records if attempt in (None, record.attempt)), AttemptResults())
 
 
 def fetch_copy_notice(session: SiteSession, allocation: str) -> str:

@@ -10,16 +10,21 @@ from pathlib import Path
 from typing import Self
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.single_task import FOLDER
 from workers.storage.browse.tree import format_file_name
 
 
 @dataclass(frozen=True, slots=True)
 class ResultMapping:
-    """A file or folder of the allocation, and the place that it gets here. `chosen`: the caller has named the place."""
+    """A file or folder of the allocation, and the place that it gets here.
+
+    `chosen`: the caller has named the place. `is_implied`: nobody has named the path.
+    """
 
     path: str
     here: Path
     chosen: bool = True
+    is_implied: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -33,6 +38,11 @@ class ResultMapping:
         """Return the place that `parse` gives a path without HERE, but below `folder`."""
         path = path.rstrip("/") or path
         return cls(path, folder / make_safe_relative_path(_derive_local_path(path)), chosen=False)
+
+    @classmethod
+    def for_project(cls, folder: Path) -> Self:
+        """Return the mapping that brings all that a script has written to the same places in its project."""
+        return cls(FOLDER, folder, is_implied=True)
 
     def format_option(self) -> str:
         """Return the option for a shell that brings this result to the same place from any working directory."""

@@ -40,16 +40,20 @@ _MARKED_NAME_MAX_BYTES = 240
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """Where a download comes from. `path` is absolute, and `run` names an attempt of an allocation.
+    """Where a download comes from. `path` is absolute, and `attempt` tells the runs of one job apart.
 
     `uploaded` has the folders, and the unchanged files, that the job got with its upload; None if that is unknown.
     Their paths begin at `path`, which is the empty one.
     """
 
     job_id: str
-    run: str
+    attempt: int
     path: str
     uploaded: Set[str] | None = None
+
+    @property
+    def run(self) -> str:
+        return f"{self.job_id}/{self.attempt}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +100,7 @@ class PlacementReport:
 
 @dataclass(frozen=True, slots=True)
 class _TopFolder:
-    """A folder that holds one run: the destination, or a folder at the top of a project.
+    """A folder that holds one run: the destination, or the uppermost folder for output in a project.
 
     `is_downloaded`: a download has made it. `is_job_made`: the job has made it, under this very name.
     """
@@ -178,9 +182,9 @@ class ResultsPlacer:
         is_new = not os.path.lexists(place)
         if is_new:
             place.mkdir(stat.S_IMODE(folder.staged.stat().st_mode))
-        if top is None and (folder.path or not self._is_project):
-            top = self._describe_top_folder(folder, place, is_new=is_new)
-            if not is_new and any(not entry.is_dir() for entry in iter_tree(folder.staged)):
+        if top is None and (top := self._find_top_folder(folder, place, is_new=is_new)):
+            has_files = any(not entry.is_dir() for entry in iter_tree(folder.staged))
+            if has_files and not is_new:
                 self._move_other_runs_aside(folder.staged, top)
         if is_new:
             self._history.record(place, top.path if top else place, self._origin.run)
@@ -205,16 +209,28 @@ class ResultsPlacer:
             self._move_aside(place)
         return place
 
-    def _describe_top_folder(self, folder: _Arrival, place: Path, *, is_new: bool) -> _TopFolder:
+    def _find_top_folder(self, folder: _Arrival, place: Path, *, is_new: bool) -> _TopFolder | None:
+        """Return the folder as one that holds a run; None if it is a part of the person's project."""
+        if self._is_project and not folder.path:
+            return None
         uploaded, name = self._origin.uploaded, posixpath.basename(folder.path or self._origin.path)
         is_in_home = self._is_project and is_personal_folder(self._destination.place)
-        return _TopFolder(
+        top = _TopFolder(
             place,
             is_downloaded=is_new or self._history.find(place) is not None,
             is_job_made=uploaded is not None
             and folder.path not in uploaded
             and name == place.name
             and not is_in_home,
+        )
+        is_output = top.is_downloaded or top.is_job_made or not self._is_project
+        return top if is_output or self._is_placeholder(place) else None
+
+    def _is_placeholder(self, folder: Path) -> bool:
+        """Say whether a folder has only results, and files such as `.gitkeep` that keep it in a repository."""
+        return all(
+            entry.name.lower().startswith((".", "readme")) or self._history.find(entry)
+            for entry in folder.iterdir()
         )
 
     def _move_other_runs_aside(self, staged: Path, top: _TopFolder) -> None:
@@ -289,7 +305,9 @@ class ResultsPlacer:
         if not self._is_project:
             return False
         top, name = file.top, file.place.name
-        if top and top.is_downloaded and top.path.name not in file_kinds.NAMESPACE_PACKAGES:
+        # Frameworks search the folders of a program for plugins, so only a folder at the project's top is exempt.
+        is_exempt = top and top.is_downloaded and top.path.parent == self._destination.place
+        if top and is_exempt and top.path.name not in file_kinds.NAMESPACE_PACKAGES:
             return file_kinds.is_autoloaded_name(name)
         if file.staged.is_symlink():  # it could give a folder with code another name
             return file_kinds.is_code_name(name) or name in file_kinds.NAMESPACE_PACKAGES

@@ -8,9 +8,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final
 
+from dmsweb.client.files.results.assembly import ResultsAssembler, Retry, StagedResults
+from dmsweb.client.files.results.manifest import RemoteManifest
 from dmsweb.client.files.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
 from dmsweb.client.files.results.staging import StagingArea, lock_folder, open_staging_area
-from dmsweb.client.files.selection.download_history import open_download_history
+from dmsweb.client.files.selection.download_history import iter_downloaded_files, open_download_history
 from dmsweb.client.reporting import Reporter
 from dmsweb.client.session import SiteSession
 from workers.storage.browse.flush import flush_folder
@@ -44,6 +46,19 @@ def stage_archive(
         )
         unpacker.unpack(archive, on_progress)
     return {"files": unpacker.files, "bytes": unpacker.bytes}, missing
+
+
+def receive_manifest(
+    manifest: RemoteManifest, job_id: str, destination: Destination, retry: Retry
+) -> tuple[StagedResults, list[str]]:
+    """Stage and place stored results. Return their totals, and the sentences of `place_download`."""
+    session, header = manifest.session, manifest.header
+    with stage_download(destination, header.path) as area:
+        earlier_results = iter_downloaded_files(session.home, destination.place)
+        staged = ResultsAssembler(manifest, area, destination.place).assemble(earlier_results, retry)
+        uploaded = staged.uploaded if header.knows_upload else None
+        origin = Origin(job_id=job_id, attempt=header.attempt, path=header.path, uploaded=uploaded)
+        return staged, place_download(session, area, origin, destination)
 
 
 def place_download(

@@ -9,7 +9,7 @@ import os
 import sqlite3
 import stat
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +20,7 @@ from dmsweb.home import Home
 
 FILE: Final = "downloads.sqlite3"
 LOCK_TIMEOUT_S: Final = 30.0
-WRITE_BATCH: Final = 1_000
+BATCH: Final = 1_000
 _SCHEMA: Final = """
     CREATE TABLE IF NOT EXISTS arrivals (path BLOB PRIMARY KEY, top BLOB, stamp TEXT, run TEXT) WITHOUT ROWID;
     CREATE TABLE IF NOT EXISTS projects (job TEXT PRIMARY KEY, folder BLOB) WITHOUT ROWID;
@@ -53,7 +53,7 @@ class DownloadHistory:
 
     def record(self, path: Path, top: Path, run: str) -> None:
         self._unwritten.append((bytes(path), bytes(top), _read_stamp(bytes(path)), run))
-        if len(self._unwritten) >= WRITE_BATCH:
+        if len(self._unwritten) >= BATCH:
             self.commit()
 
     def mark_as_input(self, path: Path) -> None:
@@ -61,13 +61,7 @@ class DownloadHistory:
         self._execute("UPDATE arrivals SET run = '' WHERE path = ?", bytes(path))
 
     def record_project(self, job_id: str, folder: Path) -> None:
-        """Remember the folder that a script was sent from."""
         self._execute("INSERT OR REPLACE INTO projects VALUES (?, ?)", job_id, bytes(folder))
-
-    def find_project(self, job_id: str) -> Path | None:
-        """Return the folder that a script was sent from, if it is still there."""
-        rows = self._execute("SELECT folder FROM projects WHERE job = ?", job_id)
-        return next((folder for (name,) in rows if (folder := Path(os.fsdecode(name))).is_dir()), None)
 
     def commit(self) -> None:
         rows, self._unwritten = self._unwritten, []
@@ -106,6 +100,40 @@ def open_download_history(home: Home, output: Reporter) -> Iterator[DownloadHist
                     f"{home.path(FILE)} cannot be written ({history.error}), so a later upload may send the results",
                     "name them in .dmsignore, or set DMS_HOME to a folder of yours",
                 )
+
+
+def record_project(home: Home, output: Reporter, job_id: str, folder: Path) -> None:
+    """Remember the folder that a script was sent from, and to which its results return."""
+    with open_download_history(home, output) as history:
+        history.record_project(job_id, folder.resolve())
+
+
+def find_project(home: Home, job_id: str) -> Path | None:
+    """Return the folder of `record_project`, if it is still there."""
+    rows = _query(home, "SELECT folder FROM projects WHERE job = ?", job_id)
+    return next((folder for (name,) in rows if (folder := Path(os.fsdecode(name))).is_dir()), None)
+
+
+def iter_downloaded_files(home: Home, folder: Path) -> Iterator[Path]:
+    """Yield the files that downloads have brought into a resolved folder. Some may be gone."""
+    query, last = (
+        "SELECT path FROM arrivals WHERE path > ? AND path < ? ORDER BY path LIMIT ?",
+        bytes(folder) + b"/",
+    )
+    while rows := _query(
+        home, query, last, bytes(folder) + b"0", BATCH
+    ):  # a long read would block the writers
+        yield from (Path(os.fsdecode(path)) for (path,) in rows)
+        last = rows[-1][0]
+
+
+def _query(home: Home, statement: str, *values: object) -> list[Any]:
+    """Return rows that the caller can do without."""
+    with suppress(OSError, sqlite3.Error):
+        if home.path(FILE).exists():
+            with closing(_connect(home)) as database:
+                return database.execute(statement, values).fetchall()
+    return []
 
 
 def load_results(home: Home, folder: Path) -> dict[str, str]:

@@ -61,7 +61,7 @@ def copy(session: Any, place: str, *entries: str, **options: Any) -> list[str]:
 def test_second_run_moves_the_first_one_aside(session: Any, download: Any, capfd: Capture) -> None:
     download(session, "out", "checkpoint-300/lr=first", "model=first", "same=1")
     assert os.listdir() == ["out"] and not capfd.readouterr().err  # noqa: PTH208
-    assert not download(session, "out", "checkpoint-100/lr=second", "model=", "same=1", run="second")
+    assert not download(session, "out", "checkpoint-100/lr=second", "model=", "same=1", attempt=2)
     assert read("out") == {"checkpoint-100/lr": "second", "model": "", "same": "1"}
     assert not Path("out/checkpoint-300").exists()
     assert read_kept("earlier") == {"out/checkpoint-300/lr": "first", "out/model": "first"}
@@ -95,17 +95,26 @@ def test_unknown_files_leave_only_a_folder_that_the_job_made(
 
 def test_run_without_files_moves_nothing(session: Any) -> None:
     run(session, "out", "model=good")
-    run(session, "out", "logs/", run="second")
+    run(session, "out", "logs/", attempt=2)
     assert read("out") == {"model": "good"}
 
 
 def test_inputs_and_downloads_to_other_places_are_no_leftovers(session: Any) -> None:
-    write({"data/raw": "r"})
+    write({"data/.gitkeep": ""})
     run(session, ".", "data/clean=c", "data/temporary=t", "score=1", uploaded={"", "data"})
-    copy(session, "data/other-job", "model=m", run="other")
+    copy(session, "data/other-job", "model=m", attempt=3)
     select_upload(session, Path(), UploadOptions(command=["data/clean"]))
-    run(session, ".", "data/cache=x", run="second", uploaded={"", "data"})
+    run(session, ".", "data/cache=x", attempt=2, uploaded={"", "data"})
     assert read_kept("earlier") == {"data/temporary": "t"}
+
+
+def test_output_folders_below_the_projects_own_folders_are_separate(session: Any) -> None:
+    write({"tools/train.py": ""})
+    run(session, ".", "tools/data/clean=c", "tools/out/first=1", "tools/score=1", uploaded={"", "tools"})
+    run(session, ".", "tools/out/second=2", attempt=2, uploaded={"", "tools"})
+    assert read_kept("earlier") == {"tools/out/first": "1"}
+    options = UploadOptions(command=["--output_dir", "out"], workdir="tools")
+    assert set(select_upload(session, Path(), options).selection.sent) == {"tools", "tools/train.py"}
 
 
 def test_git_and_uploads_ignore_moved_files_and_tracked_ones_stay(session: Any) -> None:
@@ -167,6 +176,7 @@ def test_code_arrives_beside_its_place_in_a_project(session: Any, capfd: Capture
         "numpy/__init__.py",
         "out/conftest.py",
         "src/new.py",
+        "src/plugins/new.py",
         "google/protobuf.py",
         "uv.toml",
     ]
@@ -205,6 +215,15 @@ def test_links_into_the_results_become_relative_and_others_fail_nothing(
     assert [str(Path("out", name).readlink()) for name in inside] == ["../model"] * 3
     assert not any(Path("out", name).is_symlink() for name in foreign)
     assert "out/log is a link that leads out of the results, to /tmp/tool.log" in capfd.readouterr().err
+
+
+def test_devices_pipes_and_setuid_bits_do_not_arrive(session: Any, capfd: Capture) -> None:
+    assert not copy(session, "out", "a", "null:c", "\x1b]0;x\ndms:p")
+    assert [(path.name, path.stat().st_mode & 0o7777) for path in Path("out").iterdir()] == [("a", 0o644)]
+    assert capfd.readouterr().err.splitlines() == [
+        "left out: out/null is no file, folder or link",
+        r"left out: 'out/\x1b]0;x\ndms' is no file, folder or link",
+    ]
 
 
 def test_broken_download_changes_nothing(session: Any) -> None:

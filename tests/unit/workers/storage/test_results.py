@@ -181,3 +181,9 @@ def test_copy_of_results_reports_only_missing_files_below_its_folder() -> None:
     left = AttemptResults(1, ("/work/out", "/work/logs", ""), omissions)
     assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
     assert left.list_losses_below("/work/logs") == []
+
+
+def test_named_path_lacks_nothing_of_what_the_folder_around_it_has_lost() -> None:
+    left = AttemptResults(places=("/work/out", "/work"), omissions=(Omission("too large", path="/work"),))
+    assert left.list_losses_below("/work/out/step-1") == []
+    assert left.list_losses_below("/work") == left.list_losses_below("/work/logs") == ["too large"]

@@ -1,0 +1,106 @@
+"""Describes a path of a version to a client that requests only the chunks it lacks, and records what has arrived."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import chain
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
+from deployments.spec.formats.entries import FILE, ROOT, BundleEntry
+from deployments.spec.formats.results_manifest import ManifestEntry, ManifestHeader
+from deployments.storage.files.services import get_results_source, locate_bundle_store
+from deployments.storage.results.reader import ResultsReader
+from deployments.storage.results.versions import list_job_versions
+
+
+def iter_manifest_lines(reader: ResultsReader, top: bytes) -> Iterator[bytes]:
+    """Return the lines of the manifest for a name that the reader has resolved."""
+    version, entries = reader.version, list(reader.iter_entries(top))
+    uploaded = _find_uploaded_names(reader, top)
+    header = ManifestHeader(
+        version.digest,
+        version.attempt,
+        f"/{os.fsdecode(top)}",
+        len(entries),
+        knows_upload=uploaded is not None,
+    )
+    lines = (
+        ManifestEntry(
+            replace(entry, owner=None), _join_name(top, entry.path) in (uploaded or ())
+        ).to_json_line()
+        for entry in entries
+    )
+    return chain([header.to_json_line()], lines)
+
+
+def _find_uploaded_names(reader: ResultsReader, top: bytes) -> set[bytes] | None:
+    """Return the folders and the unchanged files of a version that the job was given; None if that is unknown."""
+    allocation, names = reader.version.allocation, set[bytes]()
+    workload, volumes = allocation.workload, allocation.parsed_spec.volumes
+    unlisted = [volume.mount_destination for volume in volumes] + [file.path for file in workload.datasets]
+    if any(_is_within(top, _make_name(place)) for place in unlisted):
+        return None
+    try:
+        for mount in workload.files:
+            folder = _make_name(mount.path)
+            if mount.bundle and (_is_within(top, folder) or _is_within(folder, top)):
+                for given in locate_bundle_store(allocation.owner, mount.bundle).read_entries(mount.bundle):
+                    name = _join_name(folder, given.path)
+                    if _is_unchanged(reader.entries.get(name), given):
+                        names.add(name)
+    except Refusal:  # the upload is gone
+        return None
+    return names
+
+
+def _is_unchanged(result: BundleEntry | None, given: BundleEntry) -> bool:
+    return result is not None and (result.type, result.chunks, result.to) == (
+        given.type,
+        given.chunks,
+        given.to,
+    )
+
+
+def require_version(allocation: Allocation, digest: str) -> ResultsReader:
+    """Return the version of a job that has this digest. Raise Refusal if the site no longer has it."""
+    if (reader := get_results_source().open_by_digest(allocation, digest)) is None:
+        raise Refusal("results_changed", "the results changed on their way", status=409, hint="try again")
+    return reader
+
+
+def record_fetched_paths(reader: ResultsReader, identity: Identity, paths: Sequence[str]) -> bool:
+    """Return whether the paths have all that a job wrote. If so, and its owner has them, note the version as fetched.
+
+    A copy on somebody else's disk is none that the owner could rely on.
+    """
+    tops, version = set(map(_make_name, paths)), reader.version
+    lacking = {
+        name
+        for name, entry in reader.entries.items()
+        if entry.type == FILE and not any(_is_within(name, top) for top in tops)
+    }
+    if lacking and lacking - (_find_uploaded_names(reader, b"") or set()):
+        return False
+    if identity.pk == version.allocation.deployment.owner_id:
+        versions = list_job_versions(version.allocation).filter(digest=version.digest, fetched_at=None)
+        versions.update(fetched_at=timezone.now())
+    return True
+
+
+def _make_name(path: str) -> bytes:
+    return os.fsencode(posixpath.normpath(f"/{path}")).lstrip(b"/")
+
+
+def _join_name(top: bytes, path: bytes) -> bytes:
+    return top if path == ROOT else posixpath.join(top, path)
+
+
+def _is_within(name: bytes, top: bytes) -> bool:
+    return not top or name == top or name.startswith(top + b"/")

@@ -1,0 +1,192 @@
+"""The download of stored results: only missing chunks travel, and the manifest is not trusted."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import random
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import encode_chunk_frames
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, ROOT
+from deployments.spec.formats.results_manifest import ManifestHeader
+from dmsweb.cli.common.output import Output
+from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.home import Home
+
+A, B, C, D = (random.Random(seed).randbytes(BUNDLE_CHUNK_BYTES) for seed in range(4))
+TOP = {"path": ".", "type": "folder", "mode": 0o755}
+
+
+class FakeSite:
+    """Serves the folder `work` as a job's /work, and is the session that calls it."""
+
+    output = Output()
+
+    def __init__(self, folder: Path) -> None:
+        self.client, self.home, self.work = self, Home(folder / "home"), folder / "work"
+        self.chunks: dict[str, bytes] = {}
+        self.sent: list[bytes] = []
+        self.reported: list[str] = []
+        self.lines: list[bytes] | None = None
+        self.interrupt_after: int | None = None
+
+    def write(self, files: dict[str, bytes]) -> None:
+        for name, content in files.items():
+            (self.work / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.work / name).write_bytes(content)
+
+    def open_transfer(self, resource: str, *, params: dict[str, str]) -> io.BytesIO:
+        if resource.endswith("/manifest/"):
+            lines = self.lines or self._describe(params["path"])
+            header = ManifestHeader("0" * 64, 1, f"/work/{params['path']}", len(lines), knows_upload=True)
+            return io.BytesIO(b"".join([header.to_json_line(), *lines]))
+        if self.interrupt_after == 0:
+            raise KeyboardInterrupt
+        chunks = [self.chunks[digest] for digest in params["chunks"].split(",")][: self.interrupt_after]
+        self.interrupt_after = self.interrupt_after and 0
+        self.sent += chunks
+        return io.BytesIO(encode_chunk_frames(chunks))
+
+    def _describe(self, path: str) -> list[bytes]:
+        if not (self.work / path).exists():
+            raise Refusal("no_results", "it was not there", status=409)
+        bundle = scan_into_bundle(self.work / path, self.chunks.setdefault, dated=True).bundle
+        first, *others = bundle.read_entries(self.chunks.__getitem__, most=99, most_bytes=1 << 30)
+        return [entry.to_json_line() for entry in (replace(first, path=ROOT), *others)]
+
+    def pages(self, path: str, **params: Any) -> list[Any]:
+        return []
+
+    def send(self, method: str, path: str, *, json: dict[str, Any]) -> dict[str, bool]:
+        self.reported += json["paths"]
+        return {"is_complete": True}
+
+    def download(self, wanted: str = "out") -> tuple[bool, bool]:
+        """Return whether all has come, and whether the site's copy may go."""
+        session: Any = self
+        self.sent.clear()
+        downloader = ResultsDownloader(session, [ResultMapping.parse(wanted)])
+        return downloader.download("0123abcd", "x"), downloader.is_all_saved
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSite:
+    (tmp_path / "project").mkdir()
+    (tmp_path / "outside").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    return FakeSite(tmp_path)
+
+
+def test_chunks_that_are_here_do_not_travel(site: FakeSite) -> None:
+    site.write({"out/last": A + B, "out/best": A + B, "out/other": D, "out/small": b"1", "out/empty": b""})
+    assert site.download() == (True, True)
+    assert sorted(site.sent) == sorted([A, B, D, b"1"]) and site.reported == ["/work/out"]
+    assert site.download() == (True, True) and not site.sent
+
+    (site.work / "out/other").rename(site.work / "out/renamed")
+    site.write({"out/last": A + C + b"end"})
+    assert site.download() == (True, True)
+    assert site.sent == [C, b"end"]
+    for file in (site.work / "out").iterdir():
+        local = Path("out", file.name)
+        assert (local.read_bytes(), local.stat().st_mtime_ns) == (file.read_bytes(), file.stat().st_mtime_ns)
+    assert [path.read_bytes() for path in Path(".dms-results/earlier").glob("*/out/*")] == [A + B]
+
+
+def test_local_file_with_the_same_size_and_time_is_still_compared(site: FakeSite) -> None:
+    site.write({"out/model": b"new"})
+    Path("out").mkdir()
+    Path("out/model").write_bytes(b"old")
+    os.utime("out/model", ns=((site.work / "out/model").stat().st_mtime_ns,) * 2)
+    site.download()
+    assert Path("out/model").read_bytes() == b"new"
+
+
+def test_interrupted_download_changes_nothing_and_is_continued(site: FakeSite) -> None:
+    site.write({"out/model": A + B + C})
+    site.interrupt_after = 2
+    with pytest.raises(KeyboardInterrupt):
+        site.download()
+    assert not Path("out").exists() and not site.reported
+
+    site.interrupt_after = None
+    assert site.download() == (True, True)
+    assert site.sent == [C] and Path("out/model").read_bytes() == A + B + C
+    assert not Path(".dms-results").exists()
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [TOP, {"path": "../escape", "type": "folder", "mode": 0}],
+        [TOP, {"path": "/escape", "type": "folder", "mode": 0}],
+        [TOP, {"path": "a", "type": "link", "to": "/tmp"}, {"path": "a/b", "type": "folder", "mode": 0}],
+        [TOP, {"path": "a", "type": "link", "to": "."}, {"path": "a", "type": "folder", "mode": 0}],
+        [TOP, {"path": "a", "type": "link", "to": "\0"}],
+        [TOP, {"path": "a", "type": "file", "mode": 0o4755, "size": 0, "parts": []}],
+        [TOP, {"path": "a", "type": "file", "mode": 0o644, "size": 5, "parts": []}],
+        [{"path": ".", "type": "link", "to": "/"}],
+        [{"path": "other", "type": "file", "mode": 0o644, "size": 0, "parts": []}],
+        [TOP, ["no", "entry"]],
+    ],
+)
+def test_invalid_manifest_writes_nothing(site: FakeSite, entries: list[Any]) -> None:
+    site.lines = [json.dumps(entry).encode() + b"\n" for entry in entries]
+    assert site.download() == (False, False)
+    assert not [*Path().iterdir(), *site.reported]
+
+
+@pytest.mark.parametrize("name", ["large", "small"])
+def test_wrong_content_writes_nothing(site: FakeSite, name: str, capfd: pytest.CaptureFixture[str]) -> None:
+    site.write({"large": A, "small": b"content"})
+    site.download(f"{name}:{site.work.parent}/outside/first")
+    if name == "large":
+        site.chunks = dict.fromkeys((digest for digest, data in site.chunks.items() if data == A), B)
+    else:
+        line = {"path": ".", "type": "file", "mode": 0o644, "size": 3, "parts": ["1" * 64]}
+        shared = next(digest for digest, data in site.chunks.items() if data == b"content")
+        site.lines = [json.dumps(line | {"in": [shared, 1]}).encode() + b"\n"]
+    assert site.download(name) == (False, False)
+    assert "the chunk " in capfd.readouterr().err and not list(Path().iterdir())
+
+
+def test_results_that_would_fill_the_disk_are_refused_at_once(
+    site: FakeSite, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site.write({"out/model": A})
+    monkeypatch.setattr(
+        os, "statvfs", lambda path: os.statvfs_result((4096, 4096, 100, 10, 10, 9, 9, 9, 0, 255))
+    )
+    assert site.download() == (False, False)
+    assert "out does not fit" in capfd.readouterr().err and not site.sent
+
+
+def test_link_at_the_destination_counts_only_if_it_is_named(site: FakeSite, tmp_path: Path) -> None:
+    site.write({"out/f": b"1"})
+    Path("way").symlink_to(tmp_path / "outside")
+    for wanted in ("/way", "way/out"):
+        with pytest.raises(Refusal, match="through a link"):
+            site.download(wanted)
+    assert not list((tmp_path / "outside").iterdir())
+    assert site.download("out:way") == (True, True)
+    assert (tmp_path / "outside" / "f").is_file()
+
+
+def test_file_is_renamed_as_mapped_and_a_missing_path_is_reported(
+    site: FakeSite, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site.write({"model.bin": b"m"})
+    assert site.download("model.bin:new/m") == (True, True)
+    assert Path("new/m").read_bytes() == b"m"
+    assert site.download("none") == (False, True)
+    assert "none did not come back: it was not there" in capfd.readouterr().err
+    assert [ResultMapping.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]
