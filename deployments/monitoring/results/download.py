@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from functools import partial
 
 from django.http import HttpResponseBase
 
@@ -21,6 +22,8 @@ from deployments.spec.formats.archives import (
     make_root_renamer,
     open_chunk_stream,
 )
+from deployments.storage.results.completed_downloads import call_when_sent
+from deployments.storage.results.incremental.services import record_fetched_paths
 
 
 def build_results_download(results: JobResults, path: str = "") -> HttpResponseBase:
@@ -28,8 +31,17 @@ def build_results_download(results: JobResults, path: str = "") -> HttpResponseB
 
     They come as a tar archive, unless they are a single file.
     """
-    if path:
-        return build_download_response(results.browser, path)
+    reader = results.reader
+    response, paths = (
+        (build_download_response(results.browser, path), [path]) if path else _download_all(results)
+    )
+    if reader is None:
+        return response
+    return call_when_sent(response, partial(record_fetched_paths, reader, results.identity, paths))
+
+
+def _download_all(results: JobResults) -> tuple[HttpResponseBase, list[str]]:
+    """Return the response, and the absolute paths that it has."""
     # The folder of the changes has the named results, too, under longer names.
     changes_folder = results.allocation.parsed_spec.keep_changes
     places = {
@@ -40,10 +52,12 @@ def build_results_download(results: JobResults, path: str = "") -> HttpResponseB
     if not present:
         raise Refusal("no_results", f"{results.allocation.deployment.name} has no results yet", status=409)
     if [info and info.type for info in infos.values()] == ["file"]:
-        return build_download_response(results.browser, *present.values())
+        return build_download_response(results.browser, *present.values()), list(present.values())
     file_name = f"{format_safe_file_stem(results.allocation, 'results')}.tar"
     chunks = coalesce_chunks(_pack_places(results.browser, present))
-    return build_stream_response(results.browser, chunks, "application/x-tar", file_name)
+    return build_stream_response(results.browser, chunks, "application/x-tar", file_name), list(
+        present.values()
+    )
 
 
 def _pack_places(browser: FileBrowser, places: Mapping[str, str]) -> Iterator[bytes]:

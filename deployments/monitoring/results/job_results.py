@@ -44,7 +44,7 @@ class JobResults:
         self, allocation: Allocation, identity: Identity, *, source: str, remote_addr: str = ""
     ) -> None:
         """Raise Refusal if the person may not read the allocation's files."""
-        self.allocation = allocation
+        self.allocation, self.identity = allocation, identity
         # Nobody can read the container of a job that waits. Of one that has completed, people expect the final results.
         is_interrupted = allocation.status not in (AllocationStatus.RUNNING, AllocationStatus.COMPLETED)
         self.saved = find_offline_results(allocation, is_unreachable=is_interrupted)
@@ -57,13 +57,13 @@ class JobResults:
     def list_files(self) -> ResultsListing:
         """Return the files, as they were some seconds ago. Raise Refusal if they cannot be read at the moment."""
         allocation = self.allocation
-        source = self._reader.version.digest if self._reader else allocation.status
+        source = self.reader.version.digest if self.reader else allocation.status
         key = f"results-listing:{allocation.pk}:{allocation.attempt}:{source}"
         if (document := cache.get(key)) is not None:
             return LISTING.validate_python(document)
         changes_folder = allocation.parsed_spec.keep_changes
-        if self._reader:
-            listing = list_stored_files(self._reader.entries.values(), self.places, changes_folder)
+        if self.reader:
+            listing = list_stored_files(self.reader.entries.values(), self.places, changes_folder)
         elif allocation.status == AllocationStatus.RUNNING:
             listing = list_result_files(
                 self.places, self.inspect_path, self._build_result_check(), changes_folder
@@ -76,7 +76,7 @@ class JobResults:
         return listing
 
     @cached_property
-    def _reader(self) -> ResultsReader | None:
+    def reader(self) -> ResultsReader | None:
         """The stored version that stands for the job's files, if any does."""
         if self.saved:
             return self.saved.reader
@@ -119,8 +119,8 @@ class JobResults:
     def places(self) -> dict[str, str]:
         """The absolute path of each entry of `results`, without those that are known to be absent."""
         allocation = self.allocation
-        if self._reader:
-            return self._reader.version.place_by_path
+        if self.reader:
+            return self.reader.version.place_by_path
         return self._resolve_declared_paths() if allocation.status == AllocationStatus.RUNNING else {}
 
     def _resolve_declared_paths(self) -> dict[str, str]:

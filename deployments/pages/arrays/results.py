@@ -37,6 +37,7 @@ from deployments.spec.formats.archives import (
     round_up_to_blocks,
 )
 from deployments.storage.files.services import get_results_source
+from deployments.storage.results.completed_downloads import call_when_sent, record_fetched_versions
 from node.pages.rules.spreadsheets import write_csv
 
 ENDED: Final = (TaskState.DONE, TaskState.FAILED)
@@ -48,9 +49,9 @@ def build_array_archive_response(array: Array, identity: Identity) -> HttpRespon
     check = partial(_find_access_refusal, key=array.pk)
     if refusal := check(identity):
         raise refusal
-    disconnected = threading.Event()
+    disconnected, sent_versions = threading.Event(), list[int]()
     chunks = ThreadedChunkStream(
-        coalesce_chunks(_iter_archive_entries(array, disconnected.is_set)),
+        coalesce_chunks(_iter_archive_entries(array, disconnected.is_set, sent_versions)),
         disconnected,
         DOWNLOADS.acquire((identity.pk,)),
     )
@@ -58,7 +59,7 @@ def build_array_archive_response(array: Array, identity: Identity) -> HttpRespon
     name = f"{slugify(array.name) or 'array'}.tar"
     response.headers["Content-Disposition"] = content_disposition_header(True, name) or ""
     response.headers["X-Content-Type-Options"] = "nosniff"
-    return response
+    return call_when_sent(response, partial(record_fetched_versions, sent_versions, identity))
 
 
 def _find_access_refusal(identity: Identity, key: str) -> Refusal | None:
@@ -73,7 +74,9 @@ def _find_access_refusal(identity: Identity, key: str) -> Refusal | None:
     return None
 
 
-def _iter_archive_entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
+def _iter_archive_entries(
+    array: Array, stopped: Callable[[], bool], sent_versions: list[int]
+) -> Iterator[bytes]:
     yield from _iter_task_table_entry(array)
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
     several = len(deserialize_ensemble(array.ensemble).allocations) > 1
@@ -87,7 +90,7 @@ def _iter_archive_entries(array: Array, stopped: Callable[[], bool]) -> Iterator
             folder = f"{indices[row.deployment_id]}{f'/{row.name}' if several else ''}"
             for stream in ("stdout", "stderr"):
                 yield from _iter_log_entry(row, stream, f"{folder}/{stream}.log", stopped)
-            yield from _iter_result_entries(row, f"{folder}/results".encode())
+            yield from _iter_result_entries(row, f"{folder}/results".encode(), sent_versions)
     yield END
 
 
@@ -125,6 +128,7 @@ def _iter_file_entry(name: str, spool: IO[bytes], modified_at: datetime) -> Iter
     yield bytes(round_up_to_blocks(entry.size) - entry.size)
 
 
-def _iter_result_entries(allocation: Allocation, folder: bytes) -> Iterator[bytes]:
+def _iter_result_entries(allocation: Allocation, folder: bytes, sent_versions: list[int]) -> Iterator[bytes]:
     if allocation.parsed_spec.results and (reader := get_results_source().open(allocation)):
         yield from reader.pack_entries(b"", folder)
+        sent_versions.append(reader.version.pk)

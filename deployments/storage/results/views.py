@@ -20,8 +20,11 @@ from deployments.models import Allocation
 from deployments.rules import states
 from deployments.spec.formats.archives import coalesce_chunks
 from deployments.storage.files.services import get_results_source
+from deployments.storage.results.completed_downloads import call_when_sent
 from deployments.storage.results.copies import find_offline_results
+from deployments.storage.results.incremental.services import record_fetched_paths
 from deployments.storage.results.reader import ResultsReader
+from deployments.storage.results.retention import list_instances_with_results_elsewhere
 from deployments.storage.results.versions import describe_awaited_results
 
 # When to ask again for the results of work that has not ended.
@@ -38,10 +41,13 @@ def build_results_response(
     """
     reader = require_final_results(allocation)
     if place:
-        response = _build_archive_response(allocation, identity, _pack_path(reader, place))
+        response = _build_path_response(allocation, identity, reader, place)
     else:
         response = _build_archive_response(allocation, identity, reader.pack(b"", b"", offset))
-        response.headers["Content-Length"] = str(max(0, reader.measure_archive(b"", b"") - offset))
+        left_bytes = max(0, reader.measure_archive(b"", b"") - offset)
+        response.headers["Content-Length"] = str(left_bytes)
+        if left_bytes:
+            call_when_sent(response, partial(record_fetched_paths, reader, identity, ["/"]))
     response.headers["ETag"] = f'"{reader.version.digest}"'
     return response
 
@@ -67,7 +73,7 @@ def build_attempt_results_response(
 ) -> HttpResponseBase:
     """Return a tar archive with the results of one attempt, or with one file or folder of them."""
     reader = require_attempt_results(allocation, attempt)
-    return _build_archive_response(allocation, identity, _pack_path(reader, place))
+    return _build_path_response(allocation, identity, reader, place)
 
 
 def require_attempt_results(allocation: Allocation, attempt: int) -> ResultsReader:
@@ -90,7 +96,7 @@ def require_offline_results(allocation: Allocation) -> OfflineResults:
 def build_copy_response(allocation: Allocation, identity: Identity, place: str) -> HttpResponseBase:
     """Return a tar archive with the site's copy of the results, or with one file or folder of it."""
     reader = require_offline_results(allocation).reader
-    return _build_archive_response(allocation, identity, _pack_path(reader, place))
+    return _build_path_response(allocation, identity, reader, place)
 
 
 def build_checked_stream(
@@ -116,11 +122,14 @@ def _build_archive_response(
     return response
 
 
-def _pack_path(reader: ResultsReader, path: str) -> Iterator[bytes]:
+def _build_path_response(
+    allocation: Allocation, identity: Identity, reader: ResultsReader, path: str
+) -> HttpResponseBase:
     """Return the archive of a file or folder, called by its last name; of all results without a path."""
     top = resolve_results_path(reader, path)
     last_name = posixpath.basename(posixpath.normpath(f"/{reader.make_absolute(path)}"))
-    return reader.pack(top, os.fsencode(last_name))
+    response = _build_archive_response(allocation, identity, reader.pack(top, os.fsencode(last_name)))
+    return call_when_sent(response, partial(record_fetched_paths, reader, identity, [os.fsdecode(top)]))
 
 
 def resolve_results_path(reader: ResultsReader, path: str) -> bytes:
@@ -146,6 +155,8 @@ def _build_no_results_refusal(allocation: Allocation) -> Refusal:
             hint="wait until it has ended",
             retry_after_s=RUNNING_RETRY_S,
         )
+    if list_instances_with_results_elsewhere().filter(pk=allocation.pk).exists():
+        return Refusal("no_results", describe_awaited_results(allocation), status=409)
     return Refusal(
         "no_results", f"there are no results of {allocation.name}: its timeline says why", status=409
     )

@@ -221,3 +221,13 @@ def test_one_user_cannot_take_all_download_slots(ended: Allocation, monkeypatch:
     del unread
     gc.collect()
     assert read(ended) == b"learned"
+
+
+def test_results_count_as_fetched_only_when_their_owner_has_read_the_whole_archive(here, ended) -> None:
+    fetch_if_due(ended.pk)
+    build_results_response(ended, ended.owner, "", 0).close()
+    body(build_results_response(ended, ended.owner, "", 1 << 30))
+    body(build_results_response(ended, here.root, "", 0))
+    assert ended.results_versions.get().fetched_at is None
+    body(build_results_response(ended, ended.owner, "", 0))
+    assert ended.results_versions.get().fetched_at is not None
