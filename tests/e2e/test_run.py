@@ -277,7 +277,7 @@ def test_a_sandbox_leaves_results_too(onboarded: Site, tmp_path: Path) -> None:
     done = onboarded.cli("run", *options, "--", "sh", "-c", script, check=False)
     assert done.returncode == 4, done.stderr
     assert sorted(path.name for path in (tmp_path / "back").iterdir()) == ["a", "empty"]
-    assert "back/link leads out of the folder, to '/etc'" in done.stderr
+    assert "back/link is a link that leads out of the results, to /etc" in done.stderr
     # A link cannot lead the site to a file of the machine.
     assert "there is no /work/out/link/passwd, or it is outside of /work" in done.stderr
 

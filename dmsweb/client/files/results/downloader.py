@@ -79,7 +79,7 @@ class ResultsDownloader:
         arrived = [path for paths in self._arrived.values() for path in paths]
         losses = [text for path in arrived for text in left.list_losses_below(path)]
         if absent or not arrived:
-            losses = left.losses
+            losses = list(left.left_out)
         self.has_misplaced_results = (
             bool(absent) and FOLDER in left.places and self._has_other_files(allocation)
         )

@@ -32,7 +32,7 @@ from dmsweb.client.files.selection.download_history import DownloadHistory
 from dmsweb.client.files.selection.git import load_top_scope
 from dmsweb.client.script.project import is_personal_folder
 from dmsweb.client.single_task import FOLDER
-from workers.storage.browse.tree import CHUNK_BYTES
+from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError, format_file_name
 
 # A name keeps so many bytes before the mark of its job.
 _MARKED_NAME_MAX_BYTES = 240
@@ -131,10 +131,17 @@ class ResultsPlacer:
         self._is_project = destination.is_project(origin.path)
 
     def place_all(self) -> None:
-        """Raises OSError. Each file is then either at its old place or at its new one."""
+        """Raises FileOperationError or OSError. Each file is then either at its old place or at its new one."""
         root = _Arrival(self._area.root, self._destination.place, "")
         if root.staged.is_symlink():  # the other side follows a link that is asked for
             self.report.foreign_links.append((root.place, str(root.staged.readlink())))
+        elif (
+            root.staged.exists()
+            and os.path.lexists(root.place)
+            and root.staged.is_dir() != _is_folder(root.place)
+        ):
+            # Under another name, the caller's next step would not find what it has asked for.
+            raise FileOperationError("exists", f"{format_file_name(str(root.place))} is in the way")
         elif root.staged.is_dir():
             self._prepare_tree()
             folders = [root]

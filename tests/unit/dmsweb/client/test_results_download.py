@@ -170,6 +170,13 @@ def test_results_that_would_fill_the_disk_are_refused_at_once(
     assert "out does not fit" in capfd.readouterr().err and not site.sent
 
 
+def test_results_stay_on_the_site_if_a_file_blocks_their_folder(site: FakeSite) -> None:
+    site.write({"out/model": b"weights"})
+    Path("out").write_text("in the way")
+    assert site.download() == (False, False)
+    assert Path("out").read_text() == "in the way" and not site.reported
+
+
 def test_link_at_the_destination_counts_only_if_it_is_named(site: FakeSite, tmp_path: Path) -> None:
     site.write({"out/f": b"1"})
     Path("way").symlink_to(tmp_path / "outside")
