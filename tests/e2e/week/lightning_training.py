@@ -1,13 +1,14 @@
-"""A Lightning training with the default handling of SIGTERM."""
+"""A Lightning training with its default folders, its default handling of SIGTERM, and a bug at step 300."""
 
+import os
+import time
 from pathlib import Path
 
 import lightning
 import torch
-from lightning.pytorch.callbacks import ModelCheckpoint
 
-EPOCHS = 300
-CHECKPOINT = Path("out/last.ckpt")
+CRASH_STEP = 300
+STATE_BYTES = 200_000_000
 
 
 class Regression(lightning.LightningModule):
@@ -16,21 +17,27 @@ class Regression(lightning.LightningModule):
         self.layer = torch.nn.Linear(8, 1)
 
     def configure_optimizers(self) -> torch.optim.Optimizer:
-        return torch.optim.SGD(self.parameters(), lr=0.01)
+        return torch.optim.SGD(self.parameters(), lr=0.01, momentum=0.9)
 
     def training_step(self, batch: torch.Tensor) -> torch.Tensor:
+        assert self.global_step != CRASH_STEP, "a bug"
+        if self.current_epoch == 1 and not newest and Path.cwd() == Path("/work"):
+            time.sleep(1)  # the machine is shut down meanwhile
         return torch.nn.functional.mse_loss(self.layer(batch), batch.sum(1, keepdim=True))
 
     def on_train_epoch_start(self) -> None:
         print(f"epoch {self.current_epoch}")
 
+    def on_save_checkpoint(self, checkpoint: dict) -> None:
+        # No two checkpoints share any of it, as with the weights of a large model.
+        checkpoint["state"] = torch.frombuffer(bytearray(os.urandom(STATE_BYTES)), dtype=torch.uint8)
 
-trainer = lightning.Trainer(
-    max_epochs=EPOCHS,
-    callbacks=[ModelCheckpoint(CHECKPOINT.parent, CHECKPOINT.stem, enable_version_counter=False)],
-    logger=False,
-    enable_progress_bar=False,
+
+torch.manual_seed(0)
+newest = max(Path().glob("lightning_logs/*/checkpoints/*.ckpt"), key=os.path.getctime, default=None)
+print(f"continuing from {newest}")
+batches, model = torch.utils.data.DataLoader(torch.randn(800, 8), batch_size=8), Regression()
+lightning.Trainer(max_epochs=4, accelerator="cpu", enable_progress_bar=False).fit(
+    model, batches, ckpt_path=newest
 )
-batches = torch.utils.data.DataLoader(torch.randn(80, 8), batch_size=8)
-trainer.fit(Regression(), batches, ckpt_path=CHECKPOINT if CHECKPOINT.exists() else None)
-Path("out/epochs").write_text(str(trainer.current_epoch))
+Path("weights.txt").write_text(repr([parameter.tolist() for parameter in model.parameters()]))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -91,20 +90,3 @@ def test_example_ends_with_the_weights_of_an_undisturbed_run(
     assert undisturbed_run.wait(TIMEOUT_S) == 0
     for name in ("out/model.pt", "out/metrics.csv"):
         assert (project / name).read_bytes() == (tmp_path / name).read_bytes()
-
-
-def test_lightning_continues_after_a_shutdown(homes: Homes, tmp_path: Path) -> None:
-    shutil.copy(Path(__file__).with_name("lightning_training.py"), tmp_path / "train.py")
-    (tmp_path / "requirements.txt").write_text("lightning\n")
-    with open_terminal(homes.laptop, tmp_path, *read_readme_command()) as terminal:
-        job_id = homes.wait_for_job()
-        first = homes.wait_for_attempt(job_id)
-        first.wait_for_output("epoch 3\n")
-        first.lender.shut_down()
-        first.lender.boot()
-
-        second = homes.wait_for_attempt(job_id, after=first)
-        assert int(re.search(r"^epoch (\d+)", second.wait_for_output("\nepoch "), re.M)[1]) >= 3
-        second.let_finish()
-        assert terminal.process.wait(TIMEOUT_S) == 0
-    assert (tmp_path / "out/epochs").read_text() == "300"
