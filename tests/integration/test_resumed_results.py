@@ -22,7 +22,7 @@ from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
-from tests.support.resumed_jobs import build_job, read_output, run_attempt, start
+from tests.support.resumed_jobs import TRAIN, build_job, read_output, run_attempt, start
 from workers.remote.results import AllocationResults
 from workers.storage.results.checkpoints import choose_checkpoint
 from workers.storage.results.store import ResultsStore
@@ -161,6 +161,15 @@ def test_results_are_restored_by_their_place_under_the_new_code(node, before, af
         patch.setattr(archives, "TIME", archives.TIME + 1)
         fixed = build_job(owner, script, files=["code=new "], **after)
     assert read_output(apply(deployment, fixed, resume=True)).split() == ["new", "weights", "weights"]
+
+
+def test_large_download_beside_whole_results_does_not_stop_a_job_from_continuing(node, monkeypatch):
+    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
+    owner = factories.make_owner()
+    job = build_job(owner, f"head -c 99999 /dev/zero > data; {TRAIN}", keep_changes="/work")
+    deployment = factories.submit_ensemble(node, owner, job)
+    assert "1 file of /work is missing" in run_attempt(deployment).results_versions.get().record.left_out[0]
+    assert read_output(start(deployment, resume=True)) == "found epoch0"
 
 
 def test_restored_checkpoints_keep_their_order_by_change_time(node):

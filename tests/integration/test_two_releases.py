@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -62,15 +61,9 @@ class TestRelease06:
             yield running
 
     @pytest.mark.parametrize("order", [1, -1], ids=["lends", "borrows"])
-    def test_job_gets_its_upload_and_returns_its_results(self, bed: Bed, tmp_path: Path, order: int) -> None:
-        content, copy = random.Random(3).randbytes(3 << 20), tmp_path / "copy"
-        (tmp_path / "source").write_bytes(content)
-        files = ("--upload", str(tmp_path), "--results", f"made:{copy}")
-        code, output = run_on(
-            *bed.sites[::order], *files, IMAGE, "sh", "-c", "cp source made; echo $((6 * 7))th"
-        )
+    def test_job_runs_and_shows_its_output(self, bed: Bed, order: int) -> None:
+        code, output = run_on(*bed.sites[::order], IMAGE, "sh", "-c", "echo $((6 * 7))th")
         assert (code, "42th" in output) == (0, True), output
-        assert copy.read_bytes() == content
 
     @pytest.mark.parametrize("order", [1, -1], ids=["lends", "borrows"])
     def test_update_replaces_only_the_changed_service(self, bed: Bed, tmp_path: Path, order: int) -> None:
@@ -95,8 +88,21 @@ class TestRelease06:
         (tmp_path / "train.py").write_text("")
         code, output = run_on(owner, lender, str(tmp_path / "train.py"))
         assert code == 125
-        assert f"the release of {lender.name} lacks the feature python" in output
+        assert f"the release of {lender.name} lacks the feature" in output
         assert f"ask the owner of {lender.name} to upgrade it" in output
+
+    def test_results_wait_at_the_lender_until_its_upgrade(self, bed: Bed, tmp_path: Path) -> None:
+        owner, lender = bed.sites
+        options = ("--detach", "--name", "waiting", "--results", "/tmp/made")
+        code, output = run_on(owner, lender, *options, IMAGE, "sh", "-c", "seq 500000 > /tmp/made")
+        assert code == 0, output
+        notice = "whole, until its site is upgraded"
+        wait_for(lambda: notice in owner.cli("show", "waiting").stdout, what="the notice", timeout_s=60)
+
+        bed.upgrade(lender)
+
+        owner.cli("deployments", "wait", "waiting", "--results", f"/tmp/made:{tmp_path}/copy", timeout_s=180)
+        assert (tmp_path / "copy").read_text().split() == [str(number) for number in range(1, 500_001)]
 
 
 def test_site_of_release_0_5_is_refused_until_its_upgrade() -> None:

@@ -30,11 +30,12 @@ class OmissionKind(StrEnum):
     ABSENT = "absent"  # the workload has written nothing there
     LOST = "lost"  # it has, but that was not stored
     NO_SPACE = "no_space"  # as `LOST`, because the disk was full
+    SKIPPED = "skipped"  # other changes than the named results, which are whole, were over a limit
     RETAINED = "retained"  # as `LOST`, but the machine that ran it still has all of it
 
 
 class OmissionDocument(TypedDict):
-    """The facts of the sentence at the same position of `left_out`. `kind` is absent, lost, no_space or retained."""
+    """The facts of the sentence at the same position of `left_out`. `kind` is an `OmissionKind`."""
 
     kind: str
     path: str
@@ -59,8 +60,8 @@ class Omission:
 
     @property
     def is_loss(self) -> bool:
-        """Whether the workload wrote content that the site does not have."""
-        return self.kind is not OmissionKind.ABSENT
+        """Whether the workload wrote results that the site does not have."""
+        return self.kind not in (OmissionKind.ABSENT, OmissionKind.SKIPPED)
 
 
 def dump_omissions(omissions: Iterable[Omission]) -> list[OmissionDocument]:

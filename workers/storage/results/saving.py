@@ -106,6 +106,9 @@ def _write_version(
                 builder.keep_only_changes(
                     position, ChangeFilter.for_job(allocation).without(collector.places)
                 )
+                # A large download beside whole results must not keep the job from continuing.
+                if position and all(collector.places) and not lacking:
+                    collector.limit_kind = OmissionKind.SKIPPED
             omissions_before = len(collector.omissions)
             collector.add(executor, allocation.execution_id, path)
             if any(omission.is_loss for omission in collector.omissions[omissions_before:]):
@@ -137,6 +140,7 @@ class ResultsCollector:
         self._builder, self._store, self._alive = builder, store, alive
         self._can_wait = can_wait
         self._disk_checked_at = 0.0
+        self.limit_kind = OmissionKind.LOST
         self._limit_reason = ""
         self._size = self._missing = self._skipped = 0
 
@@ -203,7 +207,7 @@ class ResultsCollector:
             self._record_limit(template.format(place), place)
 
     def _record_limit(self, subject: str, place: str) -> None:
-        kind = OmissionKind.NO_SPACE if self._limit_reason == DISK_FULL else OmissionKind.LOST
+        kind = OmissionKind.NO_SPACE if self._limit_reason == DISK_FULL else self.limit_kind
         self.omissions.append(Omission(f"{subject} missing: {self._limit_reason}", kind, place))
 
     def _record_error(self, error: ExecutorError, path: str) -> None:
