@@ -185,11 +185,11 @@ def test_paid_jobs_share_the_remaining_budget(machine, here, there):
 
 
 @pytest.mark.parametrize(("retry", "status"), [(0, "Failed"), (1, "Updating")])
-def test_paused_task_runs_again_only_with_a_retry_and_begins_empty(here, there, retry, status):
+def test_paused_task_runs_again_only_with_a_retry_and_keeps_its_results(here, there, retry, status):
     deployment = run_task(here, there, retry=retry)
     ended_at = (timezone.now() - timedelta(days=9)).isoformat()
     interrupt(there, deployment, "site_offline", paused=True, ended_at=ended_at)
-    assert again(deployment).status == status and not list_due_checkpoints()
+    assert (again(deployment).status, list_due_checkpoints().count()) == (status, retry)
     assert logs.list_pending_remote_logs(timezone.now()) == [deployment.allocations.get().pk]
 
 
