@@ -26,6 +26,7 @@ from dmsweb.client.attempt_log import AttemptLog, Phase
 from dmsweb.client.instances import (
     UNENDED,
     build_log_path,
+    describe_blocked_instance,
     fetch_instances,
     format_machine_name,
     matches_instance_name,
@@ -289,9 +290,8 @@ class DeploymentFollower:
         is_between_machines = deployment["status"] == UPDATING and not live
         if reason and (is_between_machines or deployment.get("awaits") or deployment.get("queued_at")):
             return Waiting(reason if reason.startswith("wait") else f"waiting: {reason}")
-        for instance in live:
-            if instance.get("progress_kind") == ProgressKind.BLOCKED:
-                return Waiting(f"{instance['name']} {instance['progress']}")
+        if obstacle := describe_blocked_instance(live):
+            return Waiting(obstacle)
         for log in self._logs:
             if log.is_machine_unreachable and not log.has_ended:
                 machine = format_machine_name(log.instance)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from capabilities.rules.refusal import Refusal
+from deployments.rules.progress import ProgressKind
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
@@ -29,6 +30,12 @@ def fetch_instances(
     """Return the instances that serve, in the order of `depends_on`; with `replaced` the others, too."""
     more = {"replaced": True} if replaced else {}
     return session.pages("/allocations/", deployment=deployment_id, ordering="level,name", **more)
+
+
+def describe_blocked_instance(instances: Iterable[answers.Allocation]) -> str:
+    """Return the first obstacle that more time alone may not remove, such as a full disk; empty if there is none."""
+    blocked = (row for row in instances if row.get("progress_kind") == ProgressKind.BLOCKED)
+    return next((f"{row['name']} {row['progress']}" for row in blocked), "")
 
 
 def matches_instance_name(row: answers.Allocation, name: str) -> bool:

@@ -18,7 +18,7 @@ from dmsweb.client import answers
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.download_history import find_project
-from dmsweb.client.instances import fetch_instances, format_deployment_state
+from dmsweb.client.instances import describe_blocked_instance, fetch_instances, format_deployment_state
 from dmsweb.client.retry import is_transient
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import retry_during_outage, watch_deployment
@@ -90,10 +90,15 @@ def _wait_for_end(
     key, code = deployment["id"], None
     try:
         if deployment["status"] not in TERMINAL:
+            reported = ""
             for latest in watch_deployment(session, key, deadline - time.monotonic()):
                 deployment = latest
                 if deployment["status"] in TERMINAL:
                     break
+                instances = retry_during_outage(session, lambda: fetch_instances(session, key), deadline)
+                if (obstacle := describe_blocked_instance(instances)) and obstacle != reported:
+                    session.output.log(obstacle)
+                reported = obstacle
         if deployment["status"] in TERMINAL:
             instances = retry_during_outage(session, lambda: fetch_instances(session, key), deadline)
             code = _derive_exit_code(instances, deployment["status"])
