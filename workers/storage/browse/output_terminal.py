@@ -24,7 +24,8 @@ class OutputTerminal:
         """Return the next piece of output, None after the last."""
         with self._lock:
             try:
-                chunk = self._output.read(CHUNK_BYTES)
+                # `read` would drop what it has gathered when the output ends with an error.
+                chunk = self._output.read1(CHUNK_BYTES)
             except self._errors as error:
                 self._code = 1
                 return "stderr", f"{error}\n".encode(errors="replace")
