@@ -21,6 +21,7 @@ from deployments.entry.behaviors import sites as behaviors_remote
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.rules.signed import parse_bid_response
+from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
 from deployments.remote.services.jobs import compute_stop_grace_s, list_jobs_due_to_report
@@ -38,8 +39,7 @@ from deployments.services.stop import stop_overdue_deployments
 from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.storage.files.behaviors import allocation_results
-from deployments.storage.files.messages import ResultsRequest
+from deployments.storage.files.behaviors import allocation_results_version
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
 from node.peers.exclusions import record_agreement_end
@@ -213,10 +213,10 @@ def test_an_orchestrator_that_asks_too_early_for_results_is_told_to_wait(node: N
     allocate(other)
     deployment_advance(ID)
     call = Call(other, node, timezone.now(), source="peer", path=build_allocation_path(ID, "results"))
-    asked = ResultsRequest.model_validate({"Epoch": 1, "AllocName": "here.two", "Bytes": 0})
-    assert allocation_results(call, asked).awaited
+    asked = OfAllocation.model_validate({"Epoch": 1, "AllocName": "here.two"})
+    assert allocation_results_version(call, asked).awaited
     Allocation.objects.update(status=Allocation.Status.TERMINATED)
-    assert not allocation_results(call, asked).awaited
+    assert not allocation_results_version(call, asked).awaited
 
 
 def test_commit_that_differs_from_the_bid_is_refused(node: Node, other: Identity) -> None:
