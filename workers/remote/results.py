@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
+from django.core.cache import cache
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -50,7 +51,7 @@ from workers.storage.results.finding import (
     has_results_elsewhere,
 )
 from workers.storage.results.retention import drop_superseded_versions
-from workers.storage.results.store import is_version_here, open_version
+from workers.storage.results.store import ResultsStore, is_version_here, open_version
 
 logger = logging.getLogger(__name__)
 DUE_MAX: Final = 1_000
@@ -158,6 +159,7 @@ def _fetch_from_worker(allocation: Allocation, version: ResultsVersion) -> None:
 
 def _fetch_version(allocation: Allocation, left: AttemptResults, digest: str) -> tuple[AttemptResults, str]:
     """Return the record of what has come, and its digest. Raise Refusal if another try may bring it."""
+    _discard_abandoned_version(allocation, digest)
     transfer = ResultsTransfer(allocation, digest, require_space=partial(require_copy_space, limits=()))
     try:
         paths, size = transfer.run(len(left.places))
@@ -178,6 +180,14 @@ def _fetch_version(allocation: Allocation, left: AttemptResults, digest: str) ->
     else:
         return replace(left, paths=tuple(paths), size=size), digest
     return AttemptResults(omissions=(*left.omissions, *omissions)), ""
+
+
+def _discard_abandoned_version(allocation: Allocation, digest: str) -> None:
+    """Keep at most one incomplete version. A site could otherwise fill the disk by naming a new one each time."""
+    key = f"results-fetch:{allocation.pk}"
+    if (earlier := cache.get(key, digest)) != digest:
+        ResultsStore.for_job(allocation).discard_unused([earlier], time.time())
+    cache.set(key, digest, NUMBERS.results_late_s)
 
 
 def list_pending_remote_results(now: datetime) -> list[str]:

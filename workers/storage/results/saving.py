@@ -98,7 +98,8 @@ def _write_version(
     can_wait: bool,
 ) -> tuple[AttemptResults, str, list[str]]:
     """Store the bundle. Return what it has, its digest, and the paths that are not whole in it."""
-    spec, store, lacking = allocation.parsed_spec, ResultsStore.for_job(allocation), []
+    spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
+    lacking: list[str] = []
     with ResultsBuilder(store, neighbor=ResultsStore(get_snapshot_folder(allocation))) as builder:
         collector = ResultsCollector(builder, store, alive, can_wait=can_wait)
         for position, path in enumerate(paths):

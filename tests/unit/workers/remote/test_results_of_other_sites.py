@@ -156,6 +156,18 @@ def test_chunks_that_the_site_has_do_not_travel(
         )
 
 
+def test_versions_that_never_arrive_whole_do_not_pile_up(ended, there, tmp_path, monkeypatch) -> None:
+    def break_off(*arguments, **options):
+        raise OSError("the connection broke")
+
+    for _ in range(3):
+        offer(there, tmp_path, pack_files(weights=os.urandom(BUNDLE_CHUNK_BYTES)))
+        with monkeypatch.context() as patch:
+            patch.setattr(ResultsStore, "commit_bundle", break_off)
+            fetch_if_due(ended.pk)
+    assert ResultsStore.for_job(ended).size // BUNDLE_CHUNK_BYTES == 1
+
+
 def test_results_wait_at_a_lender_of_0_6_until_it_upgrades(ended: Allocation, there: LogProvider) -> None:
     def refuse(envelope):
         raise Refusal("unknown_behavior", "no such behavior", status=404)
