@@ -45,7 +45,7 @@ def test_array_saves_output_per_line_and_retry_repeats_the_failed_task(site: Sit
     site.cli("array", "retry", "lines", "--into", str(into))
     assert (into / "3" / "results" / "tmp" / "out").read_text() == "bad\n"
     assert (into / "1" / "mine").exists(), "what is here is not fetched again"
-    assert [path.name[:2] for path in (into / ".earlier").iterdir()] == ["3-"]
+    assert [path.name[:2] for path in (into / ".earlier").glob("[!.]*")] == ["3-"]
     uploaded = site.cli("run", "--rm", "--upload", str(tmp_path), IMAGE, "find", "back", "-type", "f")
     assert uploaded.stdout == "back/1/mine\n"
     assert set(site.cli("array", "logs", "lines", "1").stdout.split()) == {"1", "warned"}

@@ -6,6 +6,7 @@ A job is watched at the lenders' container engines, so that no check relies on w
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -73,7 +74,8 @@ class Computer:
 
     def count_network_bytes(self) -> int:
         """Return how much the machine has exchanged with the others."""
-        columns = self.site.within("cat", "/proc/net/dev").partition(" eth0:")[2].split()
+        # Behind a router, the machine's only link is `lan`.
+        columns = re.split(r" (?:eth0|lan):", self.site.within("cat", "/proc/net/dev"))[1].split()
         return int(columns[0]) + int(columns[8])
 
 

@@ -64,7 +64,8 @@ def remove_all_work(site: Site) -> None:
         if row["status"] not in TERMINAL:
             # It may end by itself meanwhile, which refuses this.
             site.cli("stop", row["id"], "--wait", check=False)
-    site.ask("/dms/node/deployment/prune", All=True, AllOwners=True)
+    for key in site.ask("/dms/node/deployment/prune", All=True, AllOwners=True).get("Unfetched") or ():
+        site.cli("delete", key)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
         if volume["Name"] != DATASETS_VOLUME:  # it goes with its last dataset
             site.ask("/dms/node/volume/delete", Name=volume["Name"])
