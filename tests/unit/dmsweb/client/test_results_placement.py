@@ -18,6 +18,7 @@ from tests.support.downloads import download_archive
 from workers.storage.browse.tree import FileOperationError
 
 Capture = pytest.CaptureFixture[str]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
