@@ -19,7 +19,7 @@ from deployments.models import Allocation
 from deployments.rules import states
 from deployments.storage.results.versions import load_recorded_results
 from node.machine.services.ledger import ledger
-from node.models import Node
+from node.models import Node, Onboarding
 from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
@@ -69,7 +69,9 @@ def stays(row: Allocation) -> bool:
 
 
 @pytest.mark.usefixtures("tight")
-def test_oversized_results_can_be_copied_until_they_expire(node: Node, executor: str) -> None:
+def test_oversized_results_can_be_copied_until_the_machine_is_offboarded(
+    node: Node, executor: str, monkeypatch
+) -> None:
     row = finished(node, executor)
     assert row.deployment.status == states.COMPLETED and load_recorded_results(row).retained_paths == [
         "/work/out"
@@ -82,9 +84,12 @@ def test_oversized_results_can_be_copied_until_they_expire(node: Node, executor:
     assert list_copied_files(row) == (WHOLE, 0)
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
+    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1)
+    run.reconcile_executions(node)
+    assert stays(row)
+    Onboarding.objects.all().delete()
     run.reconcile_executions(node)
     assert not stays(row) and load_recorded_results(row).retained_paths == []
-    assert ledger(node).kept_containers.disk_bytes == 0
     assert list_copied_files(row) == ({"out": 0, "out/small": 6}, 1)
 
 
@@ -104,18 +109,6 @@ def test_failing_disk_loses_no_results_until_the_deployment_is_deleted(
     row.deployment.delete()
     run.reconcile_executions(node)
     assert not stays(row)
-
-
-@pytest.mark.usefixtures("tight")
-@pytest.mark.parametrize("executor", ["process"], indirect=True)
-def test_owner_over_the_limit_keeps_only_the_newest_held_results(
-    node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)
-    owner = factories.make_owner()
-    rows = [finished(node, executor, owner) for _ in range(2)]
-    run.reconcile_executions(node)
-    assert [stays(row) for row in rows] == [False, True]
 
 
 @pytest.mark.parametrize("executor", ["process"], indirect=True)

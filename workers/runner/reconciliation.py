@@ -53,7 +53,7 @@ from workers.runner.gpu_faults import list_attempts_on
 from workers.runner.kept_containers import reconcile_kept_containers
 from workers.runner.names import try_sync_names
 from workers.runner.sync import NodeRunner
-from workers.storage.results.held_executions import expire_held_executions
+from workers.storage.results.held_executions import release_held_executions
 from workers.streams.log.storage import store_attempt_log
 
 logger = logging.getLogger(__name__)
@@ -168,7 +168,7 @@ def reconcile_executions(node: Node, runner: NodeRunner) -> None:
         for repair in repair_ledger(node, timezone.now()):
             logger.warning("%s", repair)
     with log_and_suppress("giving up old results on", node.name):
-        expire_held_executions(node, timezone.now())
+        release_held_executions(node)
     for name, executor in get_executors(node.identity.did).items():
         try:
             listed_at = timezone.now()

@@ -1,7 +1,7 @@
 """Ended containers and sandboxes that stay, because they have the only copy of results that could not be stored.
 
-`Allocation.held_bytes` marks them. They count as kept containers, but nobody has asked for them, so their time and
-their size are bounded.
+`Allocation.held_bytes` marks them. They count as kept containers, toward the node's offer and their owner's quota, and
+stay until their deployment is deleted.
 """
 
 from __future__ import annotations
@@ -13,9 +13,6 @@ import tarfile
 from collections.abc import Generator
 from contextlib import closing
 from dataclasses import replace
-from datetime import datetime
-from pathlib import Path
-from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.worker_interfaces import Terminal
@@ -37,46 +34,19 @@ from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
 from workers.storage.browse.output_terminal import OutputTerminal
 from workers.storage.browse.tree import FileFacts
-from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
-
-# Each execution counts as at least this large, which bounds their number.
-SMALLEST_BYTES: Final = 1 << 30
 
 
 def measure_held_execution(allocation: Allocation, executor: Runtime) -> int:
-    """Return the bytes with which an execution counts while it stays."""
+    """Return the size of an execution that stays. It is never 0, which would mean that it does not."""
     try:
-        return max(executor.measure_disk_usage(allocation.execution_id), SMALLEST_BYTES)
+        return max(executor.measure_disk_usage(allocation.execution_id), 1)
     except ExecutorError:
-        return max(NUMBERS.results_max_bytes, SMALLEST_BYTES)
+        return NUMBERS.results_max_bytes
 
 
-def expire_held_executions(node: Node, now: datetime) -> None:
-    """Give up the executions that are too old or too large together. The newest of each owner may have any size.
-
-    Also give up those that may not stay on the node any more, as after offboarding.
-    """
-    rows = {Path(row.pk): row for row in list_result_holders().filter(node=node).order_by("ended_at")}
-    newest = {row.owner_id: row for row in rows.values()}
-    kept = [
-        RetainedOutput(
-            key,
-            (row.ended_at or now).timestamp(),
-            0 if newest[row.owner_id] is row else row.held_bytes,
-            row.owner_id,
-        )
-        for key, row in rows.items()
-    ]
-    limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    expired = {
-        rows[excess.path]
-        for excess in select_outputs_to_remove(kept, **limits, max_bytes=NUMBERS.results_kept_max_bytes)
-    }
-    if rows:
-        expired.update(
-            list_result_holders().filter(node=node).exclude(pk__in=list_kept_containers().values("pk"))
-        )
-    for row in expired:
+def release_held_executions(node: Node) -> None:
+    """Give up the executions that may not stay on the node any more, as after offboarding."""
+    for row in list_result_holders().filter(node=node).exclude(pk__in=list_kept_containers().values("pk")):
         if version := row.results_versions.filter(is_final=True).first():
             left, gone = version.record, Omission("the machine no longer keeps what is missing")
             omissions = [

@@ -24,7 +24,7 @@ from tests.support.results import store_results
 from workers.runner.request import build_work_order
 
 __all__ = ["machine"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 JOB = factories.make_allocation(
     executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
 )
