@@ -65,8 +65,26 @@ class Computer:
             self.bed.cli("start", self.name)
         self.is_on = True
 
+    @contextmanager
+    def fill_disk(self, pattern: str) -> Iterator[None]:
+        """Cover these folders of the site's home with a file system that has no space."""
+        pids = subprocess.check_output(["ip", "netns", "pids", self.site.netns]).split()
+        supervisor = next(pid for pid in map(int, pids) if _is_supervisor(pid))
+        enter = ["nsenter", "--mount", f"--target={supervisor}"]
+        folders = list(Path(self.site.home).glob(pattern))
+        assert folders, f"{self.name} has no folder {pattern}"
+        with ExitStack() as stack:
+            for folder in folders:
+                options = "size=4k,nr_inodes=1,mode=700"
+                subprocess.run([*enter, "mount", "-t", "tmpfs", "-o", options, "full", folder], check=True)
+                stack.callback(subprocess.run, [*enter, "umount", "--lazy", folder], check=True)
+            yield
+
     def list_jobs(self) -> list[Mapping[str, str]]:
         return self.site.read("/deployments/")["items"]
+
+    def list_instances(self, job_id: str) -> list[Mapping[str, str]]:
+        return self.site.read("/allocations/", deployment=job_id)["items"]
 
     def list_containers(self, job_id: str, status: str) -> list[Container]:
         filters = {"label": [f"{LABEL}.deployment={job_id}", f"{LABEL}.allocation"], "status": status}
@@ -77,6 +95,12 @@ class Computer:
         # Behind a router, the machine's only link is `lan`.
         columns = re.split(r" (?:eth0|lan):", self.site.within("cat", "/proc/net/dev"))[1].split()
         return int(columns[0]) + int(columns[8])
+
+
+def _is_supervisor(pid: int) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return "dmsweb.launch.supervisor" in psutil.Process(pid).cmdline()
+    return False
 
 
 @dataclass(frozen=True)
@@ -111,6 +135,9 @@ class Attempt:
     def let_finish(self) -> None:
         """Create the file that the jobs of the tests wait for."""
         self.container.exec_run(["sh", "-c", ": > /tmp/finish"], detach=True)
+
+    def let_crash(self) -> None:
+        self.container.exec_run(["sh", "-c", ": > /tmp/crash"], detach=True)
 
 
 @dataclass(frozen=True)
@@ -205,8 +232,26 @@ class Homes:
         )
         self.laptop.site.cli("deployments", "move", job_id, "--from-copy")
 
+    def read_job(self, job_id: str) -> Mapping[str, str]:
+        return next(job for job in self.laptop.list_jobs() if job["id"] == job_id)
+
+    def wait_for_failure(self, job_id: str) -> None:
+        with self._explain_failure(job_id):
+            wait_for(
+                lambda: self.read_job(job_id)["outcome"] == "failed", what="the failure", timeout_s=TIMEOUT_S
+            )
+
+    def wait_until_shown(self, job_id: str, pattern: str) -> None:
+        """Wait until `show` on the laptop matches a regular expression, however its lines are broken."""
+        with self._explain_failure(job_id):
+            wait_for(
+                lambda: re.search(pattern, " ".join(self.laptop.site.cli("show", job_id).stdout.split())),
+                what=f"{pattern!r} in the job's description",
+                timeout_s=TIMEOUT_S,
+            )
+
     def _read_unfinished_job(self, job_id: str) -> Mapping[str, str]:
-        job = next(job for job in self.laptop.list_jobs() if job["id"] == job_id)
+        job = self.read_job(job_id)
         assert job["outcome"] not in ("completed", "failed"), f"the unfinished job has {job['outcome']}"
         return job
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,11 +12,26 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
+from dmsweb.testbed.peers import join
 from tests.support.homes import TIMEOUT_S, Attempt, Computer, Homes, open_terminal
 from tests.support.services import wait_for
 
 CHECKPOINT_BYTES = 4 << 20
-START_LINE = re.compile(r"(?P<name>\S+) found (?P<step>\d+) (?P<writer>\S+) (?P<occasion>\w+) (?P<state>\w+)")
+START_LINE = re.compile(
+    r"(?P<name>\S+) found (?P<step>\d+) (?P<writer>\S+) (?P<occasion>\w+) (?P<state>\w+) (?P<revision>\d+)"
+)
+LOGS, RESULTS = "work/deployments", "work/volumes/*/.files"
+
+
+def run_revision(homes: Homes, folder: Path, revision: int) -> str:
+    """Write the job's code into a folder, and run it with the same command as always. Return the job's id."""
+    code = folder / "code"
+    code.mkdir(parents=True, exist_ok=True)
+    shutil.copy(Path(__file__).with_name("job.sh"), code)
+    (code / "revision").write_text(f"{revision}\n")
+    options = ("--upload", str(code), "--results", "out", "--env", f"CHECKPOINT_BYTES={CHECKPOINT_BYTES}")
+    command = ("run", "-d", "--name", folder.name, *options, "dms.local/base:1", "sh", "job.sh")
+    return homes.laptop.site.cli(*command).stdout.strip()
 
 
 @dataclass
@@ -25,6 +42,8 @@ class Job:
     id: str
     attempt: Attempt
     chance: Random
+    folder: Path
+    revision: int = 1
     earlier_writers: set[str] = field(default_factory=set)
 
     @property
@@ -45,6 +64,16 @@ class Job:
         self.attempt.wait_for_output(f"saved {self.read_saved_step() + 1}\n")
 
 
+def download_checkpoint(job: Job) -> int:
+    """Copy the checkpoint to the same place as before. Check that it is whole, and return its step."""
+    target = job.folder / "checkpoint"
+    job.run_command("deployments", "cp", f"{job.id}:/work/out/checkpoint", str(target))
+    header, _, weights = target.read_bytes().partition(b"\n")
+    step, _, _, checksum, *_ = header.decode().split()
+    assert hashlib.md5(weights, usedforsecurity=False).hexdigest() == checksum, "the download is damaged"
+    return int(step)
+
+
 def find_last_saved_step(output: str) -> int:
     return int(re.findall(r"^saved (\d+)$", output, re.MULTILINE)[-1])
 
@@ -63,6 +92,7 @@ def expect_resume(job: Job, *, saves_first: bool = True, copied_step: int | None
     print(f"    needs step {minimum_step}; on {job.lender.name}, {start[0]}")
     assert int(start["step"]) >= minimum_step, "the job has lost work"
     assert start["state"] == "intact"
+    assert int(start["revision"]) == job.revision, "the job runs old code"
     # An attempt that was given up may have counted further than the one that replaced it.
     assert start["writer"] not in job.earlier_writers, "the checkpoint is that of an earlier attempt"
     if saves_first and start["writer"] == writer:
@@ -230,6 +260,91 @@ def close_terminal(job: Job, wait_for_moment: Moment) -> None:
     job.wait_for_next_save()
 
 
+def crash(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job, saves_first=False):
+        wait_for_moment(job)
+        job.attempt.let_crash()
+        job.homes.wait_for_failure(job.id)
+        job.run_command("start", job.id)
+
+
+def crash_and_run_new_code(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job, saves_first=False):
+        wait_for_moment(job)
+        job.attempt.let_crash()
+        job.homes.wait_for_failure(job.id)
+        job.revision += 1
+        assert run_revision(job.homes, job.folder, job.revision) == job.id
+
+
+def stop_and_run_new_code(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job):
+        wait_for_moment(job)
+        job.run_command("stop", job.id, "--wait")
+        job.revision += 1
+        assert run_revision(job.homes, job.folder, job.revision) == job.id
+
+
+def crash_on_full_disk(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job, saves_first=False):
+        wait_for_moment(job)
+        step = job.read_saved_step()
+        with job.lender.fill_disk(job.chance.choice((LOGS, RESULTS))):
+            job.attempt.let_crash()
+            with open_terminal(job.homes.laptop, Path(), "deployments", "wait", job.id) as terminal:
+                terminal.wait_for_output("waits: the disk of")
+        job.homes.wait_for_failure(job.id)
+        assert f"saved {step}\n" in job.run_command("logs", job.id), "the log is lost"
+        job.run_command("start", job.id)
+
+
+def move_from_full_disk(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job):
+        wait_for_moment(job)
+        with job.lender.fill_disk(RESULTS):
+            job.run_command("deployments", "move", job.id)
+            job.attempt.wait_until_ended()
+            wait_for(
+                lambda: any(row["progress_kind"] == "blocked" for row in job.lender.list_instances(job.id)),
+                what="the wait for the disk",
+                timeout_s=TIMEOUT_S,
+            )
+
+
+def stop_while_laptops_disk_is_full(job: Job, wait_for_moment: Moment) -> None:
+    with expect_resume(job):
+        wait_for_moment(job)
+        with job.homes.laptop.fill_disk(RESULTS):
+            job.run_command("stop", job.id, "--wait")
+            job.homes.wait_until_shown(job.id, r"because the disk of \S+ is full")
+        job.run_command("start", job.id)
+
+
+def download(job: Job, wait_for_moment: Moment) -> None:
+    step = job.read_saved_step()
+    wait_for_moment(job)
+    assert download_checkpoint(job) >= step
+    job.wait_for_next_save()
+
+
+def end_agreement(job: Job, wait_for_moment: Moment) -> None:
+    """The job's last results still arrive. Afterwards the two sites make a new agreement."""
+    lender, laptop = job.lender, job.homes.laptop
+    with expect_resume(job):
+        wait_for_moment(job)
+        lender.site.cli("machines", "peers", "end", laptop.site.did)
+        job.attempt.wait_until_ended()
+        wait_for(
+            lambda: job.homes.read_job(job.id)["outcome"] or has_started_again(job),
+            what="the end of the job, or its start on the other lender",
+            timeout_s=TIMEOUT_S,
+        )
+        machines = {machine.name: machine for machine in lender.bed.plan.sites}
+        join(machines[lender.name], machines[laptop.name])
+        if job.homes.read_job(job.id)["outcome"]:
+            job.run_command("start", job.id)
+
+
 Interruption = Callable[[Job, Moment], None]
 INTERRUPTIONS: tuple[Interruption, ...] = (
     shut_down_lender,
@@ -245,4 +360,12 @@ INTERRUPTIONS: tuple[Interruption, ...] = (
     cut_power_during_restore,
     leave_lender_off,
     close_terminal,
+    crash,
+    crash_and_run_new_code,
+    stop_and_run_new_code,
+    crash_on_full_disk,
+    move_from_full_disk,
+    stop_while_laptops_disk_is_full,
+    download,
+    end_agreement,
 )

@@ -6,7 +6,6 @@ A failure prints the seed and the interruptions so far. DMS_INTERRUPTIONS=SEED:C
 from __future__ import annotations
 
 import os
-import shutil
 import time
 from collections.abc import Iterator
 from itertools import islice
@@ -15,10 +14,19 @@ from random import Random
 
 import pytest
 
-from tests.e2e.week.interruptions import CHECKPOINT_BYTES, INTERRUPTIONS, MOMENTS, Interruption, Job, Moment
+from tests.e2e.week.interruptions import (
+    INTERRUPTIONS,
+    MOMENTS,
+    Interruption,
+    Job,
+    Moment,
+    run_revision,
+)
 from tests.support.examples import get_search_length, get_search_seed
-from tests.support.homes import pool_homes
+from tests.support.homes import Homes, pool_homes
 
+# Together they draw a shutdown, a move, a crash with new code, a full disk, a download and the end of the agreement.
+CI_COUNTS_BY_SEED = {11: 2, 139: 2, 27: 1}
 SHORT_TIMERS = {
     "DMS_PART_BACKOFF_MAX_S": "2",
     "DMS_JOB_BACKOFF_MAX_S": "2",
@@ -42,41 +50,44 @@ def draw_interruptions(chance: Random) -> Iterator[tuple[Interruption, Moment]]:
             yield interruption, chance.choice(MOMENTS)
 
 
-def interrupt_job(folder: Path, seed: int, count: int) -> None:
-    print(f"DMS_INTERRUPTIONS={seed}:{count}")
-    chance = Random(seed)
-    plan = list(islice(draw_interruptions(chance), count))
-    shutil.copy(Path(__file__).with_name("job.sh"), folder)
-    options = ("--upload", str(folder), "--results", "out", "--env", f"CHECKPOINT_BYTES={CHECKPOINT_BYTES}")
+@pytest.fixture
+def homes() -> Iterator[Homes]:
     with pool_homes(2, SHORT_TIMERS) as homes:
         for lender in homes.lenders:
             # A transfer of the checkpoint takes about a second, so that an interruption can hit it.
             lender.site.cli("machines", "preferences", "--set", "guest_mbits=40")
-        job_id = homes.laptop.site.cli(
-            "run", "-d", *options, "dms.local/base:1", "sh", "job.sh"
-        ).stdout.strip()
-        job = Job(homes, job_id, homes.wait_for_attempt(job_id), chance)
+        yield homes
 
-        for number, (interrupt, moment) in enumerate(plan, 1):
-            homes.wait_until_running(job.id)
-            print(f"{time.strftime('%X')} {number}. {interrupt.__name__} {moment.__name__}")
-            job.attempt.wait_for_output("saved")
-            interrupt(job, moment)
 
-        last_writer = job.read_start_line()["name"]
-        job.attempt.let_finish()
-        job.run_command("deployments", "wait", job.id, "--results", f"out:{folder / 'out'}")
-        assert [job["outcome"] for job in homes.laptop.list_jobs()] == ["completed"]
-        assert (folder / "out/checkpoint").read_bytes().split()[1:3] == [last_writer.encode(), b"finished"]
+def interrupt_job(homes: Homes, parent_folder: Path, seed: int, count: int) -> None:
+    print(f"DMS_INTERRUPTIONS={seed}:{count}")
+    chance, folder = Random(seed), parent_folder / f"seed-{seed}"
+    plan = list(islice(draw_interruptions(chance), count))
+    job_id = run_revision(homes, folder, 1)
+    job = Job(homes, job_id, homes.wait_for_attempt(job_id), chance, folder)
+
+    for number, (interrupt, moment) in enumerate(plan, 1):
+        homes.wait_until_running(job.id)
+        print(f"{time.strftime('%X')} {number}. {interrupt.__name__} {moment.__name__}")
+        job.attempt.wait_for_output("saved")
+        interrupt(job, moment)
+
+    last_writer = job.read_start_line()["name"]
+    job.attempt.let_finish()
+    job.run_command("deployments", "wait", job.id, "--results", f"out:{folder / 'out'}")
+    assert homes.read_job(job.id)["outcome"] == "completed"
+    assert (folder / "out/checkpoint").read_bytes().split()[1:3] == [last_writer.encode(), b"finished"]
 
 
 @pytest.mark.ci
 @pytest.mark.timeout(600)
-def test_job_survives_three_interruptions(tmp_path: Path) -> None:
-    interrupt_job(tmp_path, 2, 3)
+def test_three_jobs_survive_a_few_interruptions(homes: Homes, tmp_path: Path) -> None:
+    for seed, count in CI_COUNTS_BY_SEED.items():
+        interrupt_job(homes, tmp_path, seed, count)
 
 
 @pytest.mark.timeout(3_600)
-def test_job_survives_many_interruptions(tmp_path: Path) -> None:
+def test_job_survives_many_interruptions(homes: Homes, tmp_path: Path) -> None:
     chosen = os.environ.get("DMS_INTERRUPTIONS") or f"{get_search_seed() + 1}:{get_search_length(100)}"
-    interrupt_job(tmp_path, *map(int, chosen.split(":")))
+    for run in chosen.split(","):
+        interrupt_job(homes, tmp_path, *map(int, run.split(":")))
