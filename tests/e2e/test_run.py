@@ -50,7 +50,7 @@ def test_job_gets_its_secret_but_no_credential_ignored_file_or_earlier_result(
     assert "***" in onboarded.cli("logs", "travels").stdout
     onboarded.cli("cp", "travels:/work/out", str(tmp_path / "copy"))
     assert (tmp_path / "out/model").exists() and (tmp_path / "copy/model").exists()
-    second = onboarded.cli(*run, "--include", "data", IMAGE, "sh", "job.sh")
+    second = onboarded.cli(*run, "--no-resume", "--include", "data", IMAGE, "sh", "job.sh")
     assert second.stdout.split() == [".gitignore", "data", "job.sh"]
 
 
