@@ -47,7 +47,7 @@ def test_array_saves_output_per_line_and_retry_repeats_the_failed_task(site: Sit
     assert (into / "1" / "mine").exists(), "what is here is not fetched again"
     assert [path.name[:2] for path in (into / ".earlier").glob("[!.]*")] == ["3-"]
     uploaded = site.cli("run", "--rm", "--upload", str(tmp_path), IMAGE, "find", "back", "-type", "f")
-    assert uploaded.stdout == "back/1/mine\n"
+    assert set(uploaded.stdout.split()) == {"back/1/mine", "back/.earlier/.gitignore"}
     assert set(site.cli("array", "logs", "lines", "1").stdout.split()) == {"1", "warned"}
     assert [one["Tries"] for one in site.json("array", "show", "lines")["Tasks"]] == [1, 2]
     site.cli("array", "delete", "lines")
