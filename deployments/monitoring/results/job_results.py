@@ -69,9 +69,8 @@ class JobResults:
                 self.places, self.inspect_path, self._build_result_check(), changes_folder
             )
         else:
-            return (
-                ResultsListing()
-            )  # an ended job has none until its results arrive, which may be at any moment
+            # An ended job has none until its results arrive, which may be at any moment.
+            return ResultsListing()
         cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
 
@@ -80,9 +79,10 @@ class JobResults:
         """The stored version that stands for the job's files, if any does."""
         if self.saved:
             return self.saved.reader
+        if self.allocation.status not in ALLOCATION_TERMINAL:
+            return None
         source = get_results_source()
-        has_arrived = self.allocation.status in ALLOCATION_TERMINAL and not source.awaited(self.allocation)
-        return source.open(self.allocation) if has_arrived else None
+        return None if source.awaited(self.allocation) else source.open(self.allocation)
 
     def _build_result_check(self) -> Callable[[str, PathInfo], bool]:
         """Return what says whether an entry of the running job is a result, and no upload or bytecode."""

@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 import sysconfig
+import tempfile
 
 ONLY_LINUX = {
     os: (
@@ -24,6 +25,7 @@ for module, names in ONLY_LINUX.items():
     for name in names.split():
         if hasattr(module, name):
             delattr(module, name)
+tempfile._O_TMPFILE_WORKS = False  # it was imported while `os` still had that flag
 # Python finds its own settings in a module that has the name of the platform, and reads them once.
 sysconfig.get_config_vars()
 sys.platform = "darwin"
