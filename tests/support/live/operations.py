@@ -64,6 +64,8 @@ def remove_all_work(site: Site) -> None:
         if row["status"] not in TERMINAL:
             # It may end by itself meanwhile, which refuses this.
             site.cli("stop", row["id"], "--wait", check=False)
+    for array in site.ask("/dms/node/deployment/list/arrays")["Arrays"]:
+        site.cli("array", "delete", array["ID"])  # the results of its tasks would keep the volume of uploads
     for key in site.ask("/dms/node/deployment/prune", All=True, AllOwners=True).get("Unfetched") or ():
         site.cli("delete", key)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
