@@ -6,11 +6,12 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, cast
 
 from asgiref.sync import sync_to_async
-from django.http import HttpResponseBase, StreamingHttpResponse
+from django.http import HttpResponseBase
 from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.batches import split_into_batches
+from deployments.access.sharing.checks import CheckedStream
 from deployments.models import ResultsVersion
 
 BATCH_SIZE: Final = 500
@@ -25,7 +26,7 @@ def record_fetched_versions(keys: Sequence[int], identity: Identity) -> None:
 
 def call_when_sent(response: HttpResponseBase, record: Callable[[], object]) -> HttpResponseBase:
     """Return a streamed response that calls `record` after its last byte. One that breaks off does not."""
-    assert isinstance(response, StreamingHttpResponse)
+    assert isinstance(response, CheckedStream)
     chunks = cast("AsyncIterator[bytes]", response.streaming_content)
 
     async def stream() -> AsyncIterator[bytes]:

@@ -383,6 +383,7 @@ OWNER: /dms/node/volume/copy /dms/node/volume/copy/cancel /dms/node/volume/copy/
 OWNER: api/v1/transfers/(?P<pk>[/.]+)/ POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/
 OWNER: POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 OWNER: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backup/deployment
+UNRELATED: /dms/node/deployment/new/previous
 UNRELATED: /dms/node/volume/list/backups
 OWNER: /dms/node/volume/info/backup volumes/<int:pk>/backups/
 OWNER: POST:volumes/<int:pk>/backups/ask/ /dms/node/volume/dataset/publish POST:volumes/<int:pk>/publish/

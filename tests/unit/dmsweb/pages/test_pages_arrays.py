@@ -167,7 +167,7 @@ def test_archive_has_the_logs_and_safe_result_files_of_each_ended_task(people):
     row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
     long = b"a long log\n" * 100_000
     store_log_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
-    store_results(row, "/out", "0/empty=")
+    store_results(row, "/out/empty", "0=")
 
     async def read(answer: Any) -> bytes:
         return b"".join([chunk async for chunk in answer])
