@@ -64,7 +64,7 @@ class PartSerializer(serializers.ModelSerializer[Part]):
 
     class Meta:
         model = Part
-        exclude = ("lease_until", "lease_token", "slack")
+        exclude = ("lease_until", "lease_token", "slack", "former_addresses")
 
 
 class JobSerializer(serializers.ModelSerializer[Job]):

@@ -36,7 +36,9 @@ def test_every_page_linked_from_the_api_root_opens_with_the_security_policy(
             page = alice.get(address := waiting.pop(), headers=BROWSER)
             seen.add(address)
             # The rows have no stored results, so their downloads are refused.
-            is_download = re.search(r"/results/(copy/(content/)?|earlier/|newest/content/)?$", address)
+            is_download = re.search(
+                r"/results/(copy/(content/)?|earlier/|newest/content/|manifest/|chunks/|fetched/)?$", address
+            )
             assert page.status_code == 200 or is_download, address
             if read_body(page) and page["Content-Type"].startswith("text/html"):
                 assert page["Content-Security-Policy"] == POLICY
