@@ -64,6 +64,8 @@ def load_anchor_overview(name: str, now: datetime) -> tuple[str, dict[str, list[
 
 def find_delegable_anchor(key: str, now: datetime) -> AnchorRow | None:
     """Return the provide anchor with this key if the node may delegate it, else None."""
+    if not key:
+        return None
     rows = Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.PROVIDE, key=key, expires_at__gt=now)
     delegable = [row for row in map(_build_anchor_row, rows) if row.delegable]
     return delegable[0] if delegable else None

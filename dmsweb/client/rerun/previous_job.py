@@ -102,7 +102,7 @@ def find_job_to_continue(
             "job_running",
             f"{identity.name} ({short_id}) has not ended, so nothing was started",
             status=409,
-            hint=f"to attach: {DMS} deployments wait {short_id} --attach{options}; "
+            hint=f"to attach: {DMS} deployments wait {short_id}{options} --attach; "
             f"to continue it with today's code: {DMS} stop {short_id}, and run this again; "
             "to start a second one: give it another --name",
         )

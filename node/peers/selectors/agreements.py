@@ -37,7 +37,7 @@ def load_peer_agreements() -> dict[str, dict[str, Any]]:
     for token in _list_received_grants(context):
         add(token.issuer, "we", token)
     own_memberships = load_own_memberships()
-    for member in list_fellow_members():
+    for member in list_fellow_members() if own_memberships else ():
         if member.peer.did not in by_did and (own := own_memberships.get(member.pool)):
             add(member.peer.did, "they", member.membership.token)
             add(member.peer.did, "we", own.token)

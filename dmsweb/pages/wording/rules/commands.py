@@ -46,6 +46,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     "show": CommandPage("Overview", "deployment", of_deployment=True),
     "logs": CommandPage("Logs", "deployment-logs", of_deployment=True),
     "exec": CommandPage("Terminal", "deployment-terminal", of_deployment=True),
+    "ssh": None,
     "cp": None,  # not everybody who sees a deployment may open its files
     "history": CommandPage("Versions", "deployment-versions", of_deployment=True),
     "cancel": CommandPage("Cancel the update", "deployment", of_deployment=True),
@@ -62,6 +63,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     **_map_commands(_build_button_page("change", "deployment-change"), "apply", "resize"),
     "move": _build_button_page("move", "deployment-move"),
     "stop": _build_button_page("stop"),
+    "delete": _build_button_page("delete"),
     **_map_commands(CommandPage("New deployment", "deployment-new"), "deploy", "plan", "validate"),
     **_map_commands(
         CommandPage("Deployments", "deployments"),
