@@ -306,11 +306,10 @@ def _stop_predecessors(
 
 def _complete_succession(deployment: Deployment, now: datetime) -> None:
     """Unlink the ended predecessors, so that starting one of them again does not block this deployment."""
+    predecessors = deployment.predecessors
     _save_fields(deployment, predecessors=[])
     if not deployment.site:
-        transfer_publications(
-            deployment, load_version_ensemble(deployment.version_id), replaces=True, now=now
-        )
+        transfer_publications(deployment, load_version_ensemble(deployment.version_id), predecessors, now)
 
 
 def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime) -> dict[str, object]:

@@ -19,7 +19,7 @@ from capabilities.rules.legacy_text import was_stopped_by_pause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_reason_columns
-from deployments.access.open.publishing import transfer_publications
+from deployments.access.open.publishing import reclaim_publications
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.lifecycle.allocation.services.checkpoints import discard_results_for_start
@@ -40,7 +40,6 @@ from deployments.services.series import require_not_array_task
 from deployments.services.shells import require_closed_shells
 from deployments.services.sleep import mark_awake
 from deployments.services.succession import (
-    had_successor,
     list_same_name_deployments,
     lock_predecessors,
     record_succession,
@@ -322,8 +321,8 @@ def start_ended_deployment(
         event = DeploymentStartRequested(name, was_asleep=deployment.asleep_at is not None)
         record_timeline_event(deployment, EventKind.START, event, actor=actor)
         record_succession(deployment, predecessor_rows)
-        if not predecessor_rows and had_successor(deployment):
-            transfer_publications(deployment, ensemble, replaces=False, now=now)
+        if not predecessor_rows:
+            reclaim_publications(deployment, ensemble, now)
         for volume in describe_volumes(owner, ensemble, deployment.name):
             if not volume.exists:
                 record_timeline_event(deployment, EventKind.NOTICE, volume.statement)

@@ -85,9 +85,11 @@ def list_successors(old: Deployment, identity: Identity, path: str) -> list[Depl
     ]
 
 
-def had_successor(deployment: Deployment) -> bool:
-    """Say whether a deployment was ever to be replaced."""
-    return list_timeline_notices(deployment.pk).filter(data__has_key=SUCCESSOR).exists()
+def list_successor_ids(deployment: Deployment) -> set[str]:
+    """Return the ids of the deployments that were ever to replace one."""
+    return {
+        notice[SUCCESSOR] for notice in list_timeline_notices(deployment.pk).filter(data__has_key=SUCCESSOR)
+    }
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,6 +103,16 @@ class PublicationStaysWithOther(Statement):
         return f"port {self.port} of {self.service} is not public; that of {self.other_deployment} is"
 
 
+@statement("domain_not_inherited")
+class DomainNotInherited(Statement):
+    """A domain has ended, because a new deployment has taken the name of the one to which it led."""
+
+    domain: str
+
+    def describe(self) -> str:
+        return f"{self.domain} led to an ended deployment of this name, and does not lead to this one"
+
+
 @statement("publication_not_allowed")
 class PublicationNotAllowed(Statement):
     """A port is private, because the person who published its predecessor has no right to publish this one."""

@@ -19,7 +19,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
 from deployments.access.open.claims import claim_web_addresses, require_unclaimed_addresses
-from deployments.access.open.publishing import transfer_publications
+from deployments.access.open.publishing import start_without_publications
 from deployments.access.subnet.home_routers import find_sites_behind_routers, list_home_router_warnings
 from deployments.billing.cost.services.coverage import require_contract_capacity, require_usable_contracts
 from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
@@ -222,7 +222,7 @@ def submit_deployment(
             record_timeline_event(deployment, EventKind.NOTICE, volume.statement, volume=volume.document())
         record_succession(deployment, predecessors)
         if not predecessors:  # otherwise the engine transfers them once the predecessors have ended
-            transfer_publications(deployment, config, replaces=replace_same, now=now)
+            start_without_publications(deployment, config, now)
         if config.timing.hours:
             schedule_running_hours(deployment, config)
         broadcast_deployment_change(deployment)

@@ -7,34 +7,37 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from django.db import IntegrityError, transaction
 from django.db.models import Exists, OuterRef, Q
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import Statement
 from deployments.access.open.rules import (
     PUBLISH,
     hash_access_secret,
+    parse_address_claims,
     parse_custom_domain,
 )
 from deployments.access.open.selectors import Publication, is_address_public, query_web_addresses
 from deployments.access.open.token.services import revoke_service_tokens
 from deployments.access.sharing.teams import broadcast_rights_change
 from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import Access, Deployment, ServiceToken, Version, WebAddress
+from deployments.models import EXPECTED_TO_RUN, Access, Deployment, ServiceToken, Version, WebAddress
 from deployments.rules.events import EventKind
 from deployments.selectors import describe_access_denial
+from deployments.services.succession import list_same_name_deployments, list_successor_ids
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.manifest import format_manifest_key
 from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.access import (
+    DomainNotInherited,
     PublicationEnded,
     PublicationInherited,
     PublicationNotAllowed,
@@ -67,34 +70,64 @@ def allows_anonymous_visit(address: WebAddress, deployment_id: str | None, link:
     )
 
 
-def transfer_publications(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
-    """Move the publications and service tokens of the former version to a new deployment, and say so on its timeline.
+def transfer_publications(
+    new: Deployment, ensemble: Ensemble, predecessors: Collection[str], now: datetime
+) -> None:
+    """Move the publications and service tokens of the deployments that `new` has replaced, and say so on its timeline.
 
-    The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
-    A second copy stays private, and so does a deployment that only uses the name of an old one again.
-    A publication keeps its publisher, who must be allowed to publish the new deployment, too.
+    Only a replacement inherits. A deployment that merely has the name of another one stays private.
     """
-    if not WebAddress.objects.filter(owner=new.owner, deployment_name=new.name).exists():
+    if WebAddress.objects.filter(owner=new.owner, deployment_name=new.name).exists():
+        _move_service_tokens(new, ensemble, predecessors, now)
+        _move_publications(new, ensemble, predecessors, now)
+
+
+def reclaim_publications(old: Deployment, ensemble: Ensemble, now: datetime) -> None:
+    """Give a deployment that starts again the publications and service tokens that its ended successors took."""
+    ended = Deployment.objects.filter(pk__in=list_successor_ids(old)).exclude(EXPECTED_TO_RUN)
+
+    def list_heirs(event: type[Statement]) -> list[str]:
+        return list(ended.filter(events__code=event.code).values_list("pk", flat=True))
+
+    if heirs := list_heirs(ServiceTokensInherited):
+        _move_service_tokens(old, ensemble, heirs, now)
+    if heirs := list_heirs(PublicationInherited):
+        _move_publications(old, ensemble, heirs, now)
+
+
+def start_without_publications(new: Deployment, ensemble: Ensemble, now: datetime) -> None:
+    """Keep a deployment that replaces none apart from what was set up for others of its name, and say so.
+
+    A domain belongs to the address, which `new` takes over, so it ends. It stays if the ensemble has told its programs
+    that address.
+    """
+    addresses = list(WebAddress.objects.filter(owner=new.owner, deployment_name=new.name, only=""))
+    if not addresses:
         return
-    lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
+    _move_publications(new, ensemble, (), now)
+    claimed = parse_address_claims(ensemble.metadata).values()
+    with_domain = [address for address in addresses if address.domain and address.name not in claimed]
+    if with_domain and not list_same_name_deployments(new.owner, new.name).exclude(pk=new.pk).exists():
+        for address in with_domain:
+            record_timeline_event(new, EventKind.NOTICE, DomainNotInherited(str(address.domain)))
+            set_custom_domain(address, "")
 
-    def succeeds(old: Deployment) -> bool:
-        has_ended = old.completed_at > lately if old.completed_at else old.stopping
-        return replaces or (has_ended and not old.sleeping)
 
-    tokens = ServiceToken.objects.filter(
-        address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now
-    )
+def _move_service_tokens(
+    new: Deployment, ensemble: Ensemble, sources: Collection[str], now: datetime
+) -> None:
+    tokens = ServiceToken.objects.filter(deployment__in=sources, address__only="", expires_at__gt=now)
     names = build_service_labels(ensemble)
-    former = tokens.exclude(deployment=new).select_related("address", "deployment")
-    if moved := [
-        token.pk for token in former if token.address.service in names and succeeds(token.deployment)
-    ]:
+    if moved := [token.pk for token in tokens.select_related("address") if token.address.service in names]:
         ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
         record_timeline_event(new, EventKind.NOTICE, ServiceTokensInherited())
+
+
+def _move_publications(new: Deployment, ensemble: Ensemble, sources: Collection[str], now: datetime) -> None:
+    """Move the publications of `sources`, and name those that stay. The publisher must be allowed to publish `new`."""
     for address, old, publisher in _iter_former_publications(new, ensemble, now):
         service, port = address.service, address.port
-        if not succeeds(old):
+        if old.pk not in sources:
             record_timeline_event(new, EventKind.NOTICE, PublicationStaysWithOther(service, port, str(old)))
         elif describe_access_denial(publisher, new, PUBLISH):
             record_timeline_event(new, EventKind.NOTICE, PublicationNotAllowed(service, port, str(publisher)))
@@ -109,8 +142,8 @@ def list_inherited_publications(new: Deployment, ensemble: Ensemble, now: dateti
     inherited = _iter_former_publications(new, ensemble, now) if new.predecessors else ()
     return [
         Publication.from_address(address)
-        for address, _, by in inherited
-        if not describe_access_denial(by, new, PUBLISH)
+        for address, old, by in inherited
+        if old.pk in new.predecessors and not describe_access_denial(by, new, PUBLISH)
     ]
 
 

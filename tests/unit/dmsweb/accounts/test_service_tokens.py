@@ -49,11 +49,16 @@ class Scene:
         async with httpx.AsyncClient(trust_env=False) as client:
             return await client.get(f"http://127.0.0.1:{self.service.site_port}/api/v1/me/", headers=headers)
 
-    def deploy_again(self, *, ended_days_ago: int) -> None:
-        ended = timezone.now() - timedelta(days=ended_days_ago)
-        Deployment.objects.update(status="Completed", completed_at=ended)
+    def deploy_again(self, *, replaces: bool) -> None:
+        old = Deployment.objects.filter(pk=Deployment.objects.get().pk)
+        if not replaces:
+            old.update(status="Completed", completed_at=timezone.now())
         given = make_service_ensemble(web=described()) | {"metadata": {"name": "shop"}}
-        run_until_settled(factories.submit_ensemble(self.people.node, self.people.identity("bob"), given))
+        new = factories.submit_ensemble(
+            self.people.node, self.people.identity("bob"), given, replace_same=True
+        )
+        for deployment in (new, old.get(), new):
+            run_until_settled(deployment)
 
 
 @pytest.fixture
@@ -107,12 +112,12 @@ async def test_service_token_stops_working_when_its_creator_loses_access(scene: 
     assert {(await scene.get(host)).status_code for host in ("127.0.0.1", "shop.localhost")} <= {401, 403}
 
 
-@pytest.mark.parametrize(("days", "status"), [(0, 200), (30, 401)])
-async def test_service_token_works_for_the_next_version_but_not_for_a_reused_name(
-    scene: Scene, days: int, status: int
+@pytest.mark.parametrize(("replaces", "status"), [(True, 200), (False, 401)])
+async def test_service_token_works_for_a_replacement_but_not_for_a_reused_name(
+    scene: Scene, replaces: bool, status: int
 ) -> None:
     token = (await sync_to_async(scene.ask)("bob", "new", **WEB))["Token"]
-    await sync_to_async(scene.deploy_again)(ended_days_ago=days)
+    await sync_to_async(scene.deploy_again)(replaces=replaces)
     assert (await scene.get(token=token)).status_code == status
 
 

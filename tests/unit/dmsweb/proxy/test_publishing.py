@@ -13,11 +13,12 @@ from django.utils import timezone
 from deployments.access.open.publishing import allows_anonymous_visit
 from deployments.access.open.visits import find_address_allocation
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Deployment, WebAddress
+from deployments.models import Allocation, Deployment, Hook, ServiceToken, Sharing, WebAddress
 from deployments.operations.cleanup.removal import prune_old_deployments
 from dmsweb.accounts.roles import assign_role
 from node.actors.invocation import invoke
 from tests.support.deployments.factories import make_allocation, make_ensemble
+from tests.support.deployments.updates import run_until_settled
 
 pytestmark = pytest.mark.slow
 
@@ -40,9 +41,17 @@ def publish(people, key, who="bob", **more):
     return ask(people, "publish", who, EnsembleID=key, Port=80, **({"Access": "everybody"} | more))
 
 
-def end(key, ago=timedelta()):
+def end(key):
     Allocation.objects.filter(deployment=key).update(status="stopped")
-    Deployment.objects.filter(pk=key).update(status="Completed", completed_at=timezone.now() - ago)
+    Deployment.objects.filter(pk=key).update(status="Completed", completed_at=timezone.now())
+
+
+def replace_deployment(people, key):
+    answer = deploy(people, Replace=True)
+    run_until_settled(Deployment.objects.get(pk=answer["EnsembleID"]))
+    end(key)
+    run_until_settled(Deployment.objects.get(pk=answer["EnsembleID"]))
+    return answer
 
 
 def open_for_strangers():
@@ -76,19 +85,45 @@ def test_deleting_a_deployment_removes_its_publication_and_domain(people, first,
     assert list(WebAddress.objects.values_list("name", "access", "domain")) == [("notebook", "login", None)]
 
 
-@pytest.mark.parametrize(("ago", "replace"), [(timedelta(minutes=1), False), (timedelta(days=30), True)])
-def test_next_version_stays_public_after_the_previous_one_is_deleted(people, first, ago, replace):
-    end(first, ago)
-    second = deploy(people, Replace=replace)
+def test_replacement_stays_public_after_its_predecessor_is_deleted(people, first):
+    second = replace_deployment(people, first)
     assert [one["words"] for one in second["Public"]] == [WORDS]
     ask(people, "delete", ID=first)
     assert open_for_strangers() == [second["EnsembleID"]]
 
 
-def test_deployment_that_reuses_a_name_much_later_is_private(people, first):
-    end(first, timedelta(days=30))
-    assert "Public" not in deploy(people)
+@pytest.mark.parametrize("replace", [False, True])
+def test_new_deployment_inherits_nothing_from_an_ended_one_of_its_name(people, first, replace):
+    publish(people, first, "alice", Domain="notebook.example.org")
+    ask(people, "share", ID=first, With="charlie", Level="see")
+    ask(people, "update/hook/new", ID=first)
+    ask(people, "open/token/new", EnsembleID=first, Port=80)
+    end(first)
+    second = deploy(people, Replace=replace)
+    assert "Public" not in second
     assert open_for_strangers() == []
+    assert WebAddress.objects.get().domain is None
+    assert Deployment.objects.get(pk=second["EnsembleID"]).events.filter(code="domain_not_inherited").exists()
+    assert [model.objects.get().deployment_id for model in (Sharing, Hook, ServiceToken)] == [first] * 3
+
+
+def test_replacement_and_second_copy_leave_the_domain(people, first):
+    publish(people, first, "alice", Domain="notebook.example.org")
+    deploy(people)
+    deploy(people, Replace=True)
+    assert WebAddress.objects.get().domain == "notebook.example.org"
+
+
+@pytest.mark.parametrize("was_public", [True, False])
+def test_replaced_deployment_that_starts_again_is_public_only_if_it_was(people, was_public):
+    first = deploy(people)["EnsembleID"]
+    if was_public:
+        publish(people, first)
+    second = replace_deployment(people, first)["EnsembleID"]
+    publish(people, second)
+    end(second)
+    ask(people, "start", ID=first)
+    assert WebAddress.objects.get().deployment_id == (first if was_public else second)
 
 
 def test_second_deployment_of_a_name_is_private_and_gets_another_address(people, first):
@@ -112,8 +147,7 @@ def test_publication_ends_when_its_publisher_loses_the_right(people, how):
     else:
         ask(people, "share", ID=key, With="charlie", **({"Level": "use"} if how == "share lowered" else {}))
     assert open_for_strangers() == []
-    end(key)
-    assert "Public" not in deploy(people, Replace=True)
+    assert "Public" not in replace_deployment(people, key)
 
 
 def test_lists_and_the_page_show_which_deployments_are_public(people, first):
@@ -151,8 +185,7 @@ def test_publication_transfers_only_if_its_publisher_has_rights_to_the_successor
     key = deploy(people)["EnsembleID"]
     ask(people, "share", ID=key, With="charlie", Level="manage")
     publish(people, key, publisher)
-    end(key)
-    second = deploy(people, Replace=True)["EnsembleID"]
+    second = replace_deployment(people, key)["EnsembleID"]
     # The administrator may publish the next version, too. Nobody has shared it with charlie.
     assert open_for_strangers() == ([second] if publisher == "alice" else [])
     assert WebAddress.objects.get().published_by == people.identity(publisher)
