@@ -115,6 +115,7 @@ MIDDLEWARE = [
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "django_htmx.middleware.HtmxMiddleware",
     "allauth.account.middleware.AccountMiddleware",
+    "dmsweb.pages.reloads.ReloadGuardMiddleware",
     "dmsweb.middleware.SecurityPolicyMiddleware",
     "dmsweb.middleware.LiveFragmentMiddleware",
     "dmsweb.api.idempotency.IdempotencySupportMiddleware",

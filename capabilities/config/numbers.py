@@ -586,7 +586,7 @@ class Numbers(BidNumbers):
     open_timeout_s: float = 10.0
     open_ticket_lifetime_s: float = 3_600.0
     visit_ticket_lifetime_s: float = 30.0
-    publication_passed_on_s: float = 86_400.0  # after its end, a published deployment may get a next version
+    form_answer_kept_s: float = 300.0  # the page that answers a form waits so long for the browser
     visit_recheck_s: float = 5.0  # for new requests; account changes apply at once
     visit_route_s: float = 0.25  # so long new requests may go to an instance that has been replaced
     visit_wait_s: float = 30.0  # for the new instance of a service that is being updated

@@ -203,7 +203,8 @@ def test_browser_and_device_logins_continue_on_the_other_process(site: Site, fir
         assert post(browser, second.url + link).status_code == 302
         begin = {"Challenge": hashlib.sha256(b"secret").hexdigest(), "Name": "laptop"}
         code = laptop.post(f"{second.url}/api/v1/login/begin", json=begin).json()["Code"]
-        assert "is logged in" in post(browser, "/account/device/", code=code, confirm="yes").text
+        confirmed = post(browser, "/account/device/", code=code, confirm="yes")
+        assert "is logged in" in browser.get(confirmed.headers["Location"]).text
         claims = [
             laptop.post(f"{web.url}/api/v1/login/claim", json={"Secret": "secret"}) for web in (second, first)
         ]

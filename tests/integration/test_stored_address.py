@@ -19,10 +19,10 @@ pytestmark = pytest.mark.timeout(400)
 SET = "/dms/site/settings/set"
 
 
-def sent(browser: httpx.Client, path: str, **form: str) -> httpx.Response:
+def sent(browser: httpx.Client, path: str, *, follow: bool = True, **form: str) -> httpx.Response:
     token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', browser.get(path).text)
     assert token
-    return browser.post(path, data={**form, "csrfmiddlewaretoken": token[1]})
+    return browser.post(path, data={**form, "csrfmiddlewaretoken": token[1]}, follow_redirects=follow)
 
 
 def statuses(site: Site, host: str) -> set[int]:
@@ -52,7 +52,9 @@ def test_stored_address_applies_in_every_process_without_locking_users_out(tmp_p
         wait_for(lambda: statuses(site, "dms.example.org") == {400}, what="the end of the old host")
         password = re.search(r"password: (\S+)", site.first_output)
         assert password
-        assert sent(browser, "/login/", username="admin", password=password[1]).status_code == 302
+        assert (
+            sent(browser, "/login/", follow=False, username="admin", password=password[1]).status_code == 302
+        )
         assert [(one.secure, one.name[:7]) for one in browser.cookies.jar] == [(True, "__Host-")] * 2
         assert (
             f"This site answers at {url}, but only"
