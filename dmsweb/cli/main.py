@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import io
 import os
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, NoReturn
 
 import click
@@ -130,6 +131,18 @@ def main() -> NoReturn:
             # A name with a letter that the locale lacks must not end the command: a question mark replaces it.
             stream.reconfigure(errors="replace")
     gc.set_threshold(*GC_THRESHOLDS)
+    last_steps = ExitStack()
+    atexit.register(last_steps.close)  # first, so that it runs after the exit handlers of the command
     code = run(sys.argv[1:])
-    gc.freeze()  # Python would search all loaded modules for garbage before it ends
+    last_steps.callback(_exit_without_teardown, code)
     raise SystemExit(code)
+
+
+def _exit_without_teardown(code: int) -> NoReturn:
+    """End the process before Python frees the interpreter.
+
+    Threads that follow a log or wait for input may still run, and Python can crash under them and lose the exit code.
+    """
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        stream.flush()
+    os._exit(code)

@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -279,6 +280,27 @@ def test_behavior_request_is_built_from_command_options(arguments, payload):
 @pytest.mark.parametrize("arguments", [["--bogus", "1"], ["--limit", "x"], ["--limit"], ["a", "b"], ["[1]"]])
 def test_bad_request_options_are_usage_errors(arguments, site):
     assert run(["actor", "cmd", "/x", *arguments]) == 2
+
+
+def test_exit_code_survives_a_thread_that_still_waits_for_input():
+    program = """
+import atexit, sys, threading
+from dmsweb.cli import main
+
+def leave_thread_behind(arguments):
+    atexit.register(print, "cleaned up")
+    threading.Thread(target=sys.stdin.buffer.read, daemon=True).start()
+    return 3
+
+main.run = leave_thread_behind
+main.main()
+"""
+    open_input, held_end = os.pipe()
+    with os.fdopen(open_input) as stdin, os.fdopen(held_end, "w"):
+        done = subprocess.run(
+            [sys.executable, "-c", program], cwd=ROOT, stdin=stdin, capture_output=True, text=True, timeout=60
+        )
+    assert (done.returncode, done.stdout, done.stderr) == (3, "cleaned up\n", "")
 
 
 def test_validate_reads_standard_input():
