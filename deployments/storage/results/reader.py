@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
 from typing import Final
@@ -99,21 +99,21 @@ class ResultsReader:
 
     def read_file(self, entry: BundleEntry, offset: int = 0, size: int | None = None) -> Iterator[bytes]:
         """Yield the content of a file from `offset` on, at most `size` bytes of it."""
-        left = max(0, entry.size - offset) if size is None else size
+        remaining = max(0, entry.size - offset) if size is None else size
         skipped_chunks, offset = (0, offset) if entry.within else divmod(offset, BUNDLE_CHUNK_BYTES)
         for data in self.store.content(replace(entry, chunks=entry.chunks[skipped_chunks:])):
-            yield (data := data[offset : offset + left])
-            offset, left = 0, left - len(data)
-            if not left:
+            yield (data := data[offset : offset + remaining])
+            offset, remaining = 0, remaining - len(data)
+            if not remaining:
                 return
 
     def pack(self, top: bytes, renamed: bytes, offset: int = 0) -> Iterator[bytes]:
         """Yield a tar archive from byte `offset` on, in which the file or folder `top` is called `renamed`."""
-        yield from self.pack_entries(top, renamed, offset)
-        yield END[max(0, offset - self.measure_archive(top, renamed) + len(END)) :] if offset else END
+        offset_in_end = yield from self.pack_entries(top, renamed, offset)
+        yield END[offset_in_end:]
 
-    def pack_entries(self, top: bytes, renamed: bytes, offset: int = 0) -> Iterator[bytes]:
-        """Yield the same without the end of the archive."""
+    def pack_entries(self, top: bytes, renamed: bytes, offset: int = 0) -> Generator[bytes, None, int]:
+        """Yield the same without the end of the archive. Return by how much `offset` exceeds the entries."""
         for header, entry in self._iter_headers(top, renamed):
             padded_size = round_up_to_blocks(entry.size)
             yield header[offset:]
@@ -122,6 +122,7 @@ class ResultsReader:
                 yield from self.read_file(entry, offset)
             yield bytes(max(0, padded_size - max(offset, entry.size)))
             offset = max(0, offset - padded_size)
+        return offset
 
     def measure_archive(self, top: bytes, renamed: bytes) -> int:
         """Return the size of the archive that `pack` gives."""
