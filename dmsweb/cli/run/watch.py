@@ -367,7 +367,7 @@ class RunWatcher:
         for text in self._output.missing:
             self._session.output.report_problem(f"a part of the output is missing: {text}")
         if remove:
-            self._delete_deployment()
+            self._delete_deployment(snapshot)
         is_complete = has_input and has_results and not self._output.missing
         return (
             self._stop_code
@@ -394,9 +394,15 @@ class RunWatcher:
             deadline = compute_deadline(LATE_RESULTS_S) if self._stop_code else math.inf
         return self._results.download(self._key, allocation_id, deadline=deadline)
 
-    def _delete_deployment(self) -> None:
+    def _delete_deployment(self, snapshot: Snapshot) -> None:
         results = self._results
-        if self._output.missing or (results and (results.has_misplaced_results or not results.is_all_saved)):
+        # A job that was to continue, but has not started, still has the results of its earlier attempts.
+        has_only_past_attempts = snapshot.past_attempts and not snapshot.current_instances
+        if (
+            self._output.missing
+            or has_only_past_attempts
+            or (results and (results.has_misplaced_results or not results.is_all_saved))
+        ):
             self._progress.log(
                 f"the deployment stays, because not all has come back: {DMS} delete {self._key[:8]} deletes it"
             )

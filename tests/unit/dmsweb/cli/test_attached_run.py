@@ -19,6 +19,7 @@ from deployments.spec.formats.results import AttemptResults, Omission
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.run.watch import RunWatcher
 from dmsweb.client.files.results.downloader import ResultsDownloader
+from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.home import Home
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.require import ROOT
@@ -272,3 +273,16 @@ def test_rm_deletes_a_run_only_after_its_output_and_results_were_fetched(
     assert watcher.follow_until_exit(remove=True) == (125 if loss else 0)
     assert site.calls == ([] if loss else ["delete"])
     assert ("the deployment stays" in capfd.readouterr().err) == bool(loss)
+
+
+def test_rm_keeps_a_continued_job_that_has_not_started_again(
+    site: ScriptedSite, link: FlakyLink, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    site.end()
+    session = Session(home=Home(tmp_path), url=link.url, token="token", json=True)
+    past_attempts = {build_log_path(instance): 1 for instance in fetch_instances(session, JOB_ID)}
+    results = ResultsDownloader(session, [])
+    RunWatcher(session, JOB_ID, None, results=results, past_attempts=past_attempts).follow_until_exit(
+        remove=True
+    )
+    assert site.calls == [] and "the deployment stays" in capfd.readouterr().err
