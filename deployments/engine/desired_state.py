@@ -60,6 +60,7 @@ from deployments.statements.requests import (
     ServiceStopRequested,
     StartedBy,
 )
+from deployments.storage.results.arrival import require_arrived_results
 from deployments.storage.volume.descriptions import describe_volumes
 from deployments.storage.volume.services import require_single_writer
 from deployments.submission import gate
@@ -123,6 +124,7 @@ def request_ordered_restart(allocations: Sequence[Allocation], *, actor: str, na
         rows = deployment.allocations.filter(pk__in=[allocation.pk for allocation in allocations])
         restarting = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
         _require_readmission(deployment, [row for row in restarting if row.status in ALLOCATION_TERMINAL])
+        require_arrived_results(restarting)
         discard_results_for_start(restarting)
         for row in restarting:
             _restart(deployment, row, actor, name)
@@ -174,6 +176,7 @@ def request_allocation_start(
                 allocation=row,
                 actor=actor,
             )
+            require_arrived_results(replicas, resume)
             discard_results_for_start(replicas, resume)
             for replica in replicas:
                 instances.request_next_attempt(deployment, replica, StartedBy(name), timezone.now())
@@ -326,6 +329,7 @@ def start_ended_deployment(
         for volume in describe_volumes(owner, ensemble, deployment.name):
             if not volume.exists:
                 record_timeline_event(deployment, EventKind.NOTICE, volume.statement)
+        require_arrived_results(starting, resume)
         discard_results_for_start(starting, resume)
         for row in starting:
             if row.desired != Desired.RETIRE:

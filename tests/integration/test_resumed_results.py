@@ -14,7 +14,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation
+from deployments.models import Allocation, ResultsVersion
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
 from tests.support import archives
@@ -54,12 +54,13 @@ def failed(node):
     return deployment
 
 
-def test_restored_results_replace_the_upload_and_only_the_newest_are_kept(failed):
+def test_restored_results_replace_the_upload_and_those_of_crashes_stay_until_fetched(failed):
     assert read_output(start(failed, resume=True)) == "found epoch0"
+    ResultsVersion.objects.filter(attempt=1).update(fetched_at=timezone.now())
     job = start(failed, resume=True)
     assert read_output(job) == "found epoch0 epoch1"
-    assert [version.attempt for version in job.results_versions.all()] == [3]
-    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 2  # with the upload
+    assert [version.attempt for version in job.results_versions.all()] == [3, 2]
+    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 3  # with the upload
 
 
 def test_job_of_release_0_5_continues_after_the_upgrade(failed):

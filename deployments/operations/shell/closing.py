@@ -114,7 +114,8 @@ def _adopt_results(parent: Deployment, job: Allocation, instance: Allocation) ->
     """Let the job's next attempt start with the shell's checkpoint. The job's own results stay downloadable."""
     # If it has left nothing, its checkpoint is still the one that it started with. That is right only if it was lost.
     left = load_recorded_results(instance)
-    were_all_deleted = left.attempt == instance.attempt and not (any(left.places) or left.losses)
+    was_read = left.attempt == instance.attempt and bool(left.places)
+    were_all_deleted = was_read and not (any(left.places) or left.losses)
     checkpoint = None if were_all_deleted else instance.checkpoint
     Allocation.objects.filter(pk=job.pk).update(checkpoint=checkpoint, results_since=F("attempt") + 1)
     event = ShellResultsAdopted(job.name, instance.deployment_id)

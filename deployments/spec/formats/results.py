@@ -122,6 +122,11 @@ class AttemptResults:
         return [omission.text for omission in self.omissions if omission.is_loss]
 
     @property
+    def has_skipped_files(self) -> bool:
+        """Whether changes beside the named results were over a limit."""
+        return any(omission.kind is OmissionKind.SKIPPED for omission in self.omissions)
+
+    @property
     def retained_paths(self) -> list[str]:
         """The paths that are whole only where the allocation ran. One is relative if its node could not resolve it."""
         return [omission.path for omission in self.omissions if omission.kind is OmissionKind.RETAINED]

@@ -41,7 +41,7 @@ def find_full_store_reason(owner_id: int) -> Reason | None:
         return None
     message = (
         f"the site's {format_byte_size(NUMBERS.results_kept_max_bytes)} for results are full, and you have "
-        f"{format_byte_size(size_bytes)} that were never downloaded. "
+        f"{format_byte_size(size_bytes)} that were never downloaded completely. "
         f"Download or delete some: {', '.join(_name_largest(owner_id))}"
     )
     hint = f"{DMS} delete NAME frees them; an administrator can raise DMS_RESULTS_KEPT_MAX_BYTES"

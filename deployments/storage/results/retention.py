@@ -16,6 +16,7 @@ from capabilities.selectors import get_site_context
 from deployments.lifecycle.allocation.services.kept_containers import list_result_holders
 from deployments.models import EXPECTED_TO_RUN, Allocation, Deployment, ResultsVersion
 from deployments.rules import states
+from deployments.spec.formats.results import OmissionKind
 from node.machine.rules.quantities import format_byte_size
 from node.workers.rules import is_on_worker_node
 
@@ -62,11 +63,22 @@ def list_instances_with_results_elsewhere() -> QuerySet[Allocation]:
     ).exclude(node__site="")
 
 
+def _list_versions_held_elsewhere() -> QuerySet[ResultsVersion]:
+    """Return the versions whose rest is in a container on another site, which removes it with the job."""
+    # SQLite cannot search a JSON list for an object.
+    return ResultsVersion.objects.filter(
+        omissions__icontains=f'"{OmissionKind.RETAINED}"',
+        attempt=F("allocation__attempt"),
+        allocation__deployment__delete_wanted=False,
+    ).exclude(allocation__node__site="")
+
+
 def build_only_copy_filter(instance_field: str = "deployment") -> Q:
     """Return the condition for deployments that may have the only copy of results. With `pk`: for instances."""
-    unfetched = list_unfetched_versions().order_by().values(f"allocation__{instance_field}")
+    version_field = f"allocation__{instance_field}"
     return (
-        Q(pk__in=unfetched)
+        Q(pk__in=list_unfetched_versions().order_by().values(version_field))
+        | Q(pk__in=_list_versions_held_elsewhere().order_by().values(version_field))
         | Q(pk__in=list_instances_with_results_elsewhere().order_by().values(instance_field))
         | Q(pk__in=list_result_holders().order_by().values(instance_field))
     )

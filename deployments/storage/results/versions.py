@@ -69,6 +69,12 @@ def record_results(allocation: Allocation, left: AttemptResults, digest: str) ->
 
 def describe_awaited_results(allocation: Allocation) -> str:
     """Return why the results of an ended allocation are not here yet."""
+    on_their_way = f"the results of {allocation.name} are still on their way to this site"
+    return describe_results_obstacle(allocation) or on_their_way
+
+
+def describe_results_obstacle(allocation: Allocation) -> str:
+    """Return what keeps the results of an ended allocation from coming; empty if nothing is known."""
     peer = Peer.objects.filter(did=allocation.node.site).first() if allocation.node.site else None
     if peer is not None and peer.state == "unreachable":
         return (
@@ -81,4 +87,4 @@ def describe_awaited_results(allocation: Allocation) -> str:
     notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitSpace.code)
     if notice := notices.filter(at__gte=allocation.end_known_at or allocation.created_at).last():
         return str(notice.statement)
-    return f"the results of {allocation.name} are still on their way to this site"
+    return ""

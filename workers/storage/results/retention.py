@@ -16,6 +16,8 @@ from capabilities.rules.batches import split_into_batches
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.lifecycle.chain.selectors import list_open_waits
 from deployments.models import Allocation, AllocationAttempt, Array, ResultsVersion
+from deployments.rules.failures import CRASHES, Cause
+from deployments.rules.states import SHELL_OF
 from deployments.storage.results.retention import (
     build_handed_over_filter,
     build_starting_point_filter,
@@ -29,7 +31,7 @@ from workers.storage.results.conversion import measure_archives
 from workers.storage.results.store import ResultsStore, delete_versions
 from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
 
-# An allocation that restarts empty keeps so many earlier versions, and its largest one.
+# An allocation that fails again and again keeps so many earlier versions, and its largest one.
 RESTARTED_KEPT: Final = 3
 BATCH_SIZE: Final = 500
 Bundles = dict[Path, set[str]]
@@ -44,14 +46,18 @@ def drop_superseded_versions(allocation: Allocation, before: float) -> None:
 def _drop_continued_versions(allocation: Allocation, before: float) -> None:
     """Delete the versions that the newest one has continued. A training would else leave one every night.
 
-    Those of an earlier instance or try stay downloadable for a while.
+    Those of an earlier instance or try stay downloadable for a while. So do those of a program that has ended by
+    itself, because its next start may have overwritten them.
     """
     newest = allocation.results_versions.filter(is_final=True, attempt=allocation.attempt).first()
     if not (allocation.resume and newest and newest.digest) or newest.record.losses:
         return
     earlier = [version for version in iter_saved_results(allocation) if version.attempt < newest.attempt]
     if allocation.checkpoint:
-        same_work = Q(allocation__deployment=allocation.deployment_id)
+        job_id = allocation.deployment.metadata.get(SHELL_OF, allocation.deployment_id)
+        same_work = Q(allocation__deployment=allocation.deployment_id) | Q(
+            **{f"allocation__deployment__metadata__{SHELL_OF}": job_id}
+        )
         if allocation.deployment.is_array_task:
             same_work |= Q(
                 allocation__deployment__series=allocation.deployment.series,
@@ -60,15 +66,23 @@ def _drop_continued_versions(allocation: Allocation, before: float) -> None:
         earlier += ResultsVersion.objects.filter(
             same_work, allocation__name=allocation.name, digest=allocation.checkpoint
         ).exclude(pk=newest.pk)
-    continued = [
-        version.pk for version in earlier if version.place_by_path.keys() <= newest.place_by_path.keys()
-    ]
+    continued = [version.pk for version in earlier if _can_replace_version(newest, version)]
     ResultsVersion.objects.filter(pk__in=continued).update(is_superseded=True)
-    delete_versions(allocation, allocation.results_versions.filter(pk__in=continued, is_final=True), before)
+    own_ends = AllocationAttempt.objects.filter(allocation=allocation, cause__in={*CRASHES, Cause.COMPLETED})
+    expendable = allocation.results_versions.filter(pk__in=continued, is_final=True).exclude(
+        attempt__in=own_ends.values("number"), fetched_at=None
+    )
+    delete_versions(allocation, expendable, before)
+
+
+def _can_replace_version(newer: ResultsVersion, earlier: ResultsVersion) -> bool:
+    """Return whether a version has all paths of one that it continues, and has not begun to skip files."""
+    has_begun_to_skip = newer.record.has_skipped_files and not earlier.record.has_skipped_files
+    return earlier.place_by_path.keys() <= newer.place_by_path.keys() and not has_begun_to_skip
 
 
 def _drop_restarted_versions(allocation: Allocation, before: float) -> None:
-    """Bound the versions of an allocation that fails again and again, and starts empty each time."""
+    """Bound the versions of an allocation that fails again and again."""
     restarts = AllocationAttempt.objects.filter(allocation=allocation, scope__isnull=False)
     finals = allocation.results_versions.filter(is_final=True)
     restarted = finals.filter(attempt__in=restarts.values(previous=F("number") - 1))

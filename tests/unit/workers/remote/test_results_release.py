@@ -12,12 +12,16 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from capabilities.token.rules.tokens import issue_token
 from deployments.models import Allocation, Deployment, Job, ResultsVersion
 from deployments.operations.cleanup.removal import delete_ended_deployments, prune_old_deployments
+from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.storage.files.site_downloads import BundleDownload
 from deployments.storage.results import retention
+from deployments.storage.results.arrival import require_arrived_results
+from deployments.storage.results.versions import record_results
 from node.models import Outgoing, Peer
 from node.peers.services.peers import upsert_peer
 from tests.support.archives import make_archive
@@ -170,6 +174,26 @@ def test_site_keeps_asking_for_late_results_and_keeps_their_deployment(row, rele
     assert prune_old_deployments(now + timedelta(days=365)) == 0
     fetch_if_due(row.pk)
     assert is_version_here(ResultsVersion.objects.get())
+
+
+def test_job_stays_while_its_lender_holds_the_rest_of_its_results(row, releases):
+    later = timezone.now() + timedelta(days=365)
+    record_results(row, AttemptResults(omissions=(Omission.for_retained_path("/work/out"),)), "")
+    assert prune_old_deployments(later) == 0
+    record_results(row, AttemptResults(), "")
+    assert prune_old_deployments(later) == 1
+
+
+def test_job_starts_empty_only_after_its_results_have_arrived(row, releases):
+    Allocation.objects.update(type="task", resume="on_node", started_at=timezone.now())
+    for last_error_at, code in ((timezone.now(), "results_awaited"), (None, "waking")):
+        Peer.objects.update(last_error_at=last_error_at)
+        with pytest.raises(Refusal) as refused:
+            require_arrived_results(Allocation.objects.all(), resume=False)
+        assert refused.value.code == code
+    require_arrived_results(Allocation.objects.all())
+    fetch_if_due(row.pk)
+    require_arrived_results(Allocation.objects.all(), resume=False)
 
 
 def test_guest_that_ends_the_agreement_itself_still_fetches_its_results(here, row, there, releases):

@@ -34,7 +34,9 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import Batch
 from tests.support.node.hardware import FixedProbe, make_usage
+from tests.support.results import store_results
 from tests.support.web.exec_socket import FakeTerminalSource
+from workers.storage.results.retention import drop_superseded_versions
 
 pytestmark = pytest.mark.slow
 BEFORE, AFTER = "a" * 64, "b" * 64
@@ -115,6 +117,7 @@ def test_shell_has_the_jobs_results_and_variables_but_not_its_command(scene):
         pytest.param(("/out",), AFTER, AFTER, id="changed"),
         pytest.param(("",), None, None, id="all deleted"),
         pytest.param(None, None, BEFORE, id="container lost"),
+        pytest.param((), None, BEFORE, id="container lost on another site"),
     ],
 )
 def test_start_waits_for_the_results_of_the_shell(scene, places, digest, expected):
@@ -130,6 +133,21 @@ def test_start_waits_for_the_results_of_the_shell(scene, places, digest, expecte
 
     job = scene.row.allocations.get()
     assert (job.attempt, job.checkpoint, job.results_since) == (2, expected, 2)
+
+
+def test_shell_that_the_job_has_continued_no_longer_fills_the_store(scene):
+    scene.run(make_job())
+    shell = open_shell(scene)
+    refuse_start(scene)
+    end_shell(shell)
+    store_checkpoint(list_due_checkpoints().get(), AFTER)
+    sweep()
+    scene.ask("start", ID=scene.key)
+
+    job = scene.row.allocations.get()
+    store_results(job, "/out", "0=continued")
+    drop_superseded_versions(job, 0)
+    assert shell.results_versions.get().is_superseded
 
 
 def test_new_version_continues_with_the_results_of_the_shell(scene):

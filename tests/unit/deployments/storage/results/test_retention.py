@@ -16,6 +16,7 @@ from deployments.lifecycle.allocation.services.retention import prune_replaced_i
 from deployments.models import Allocation, AllocationAttempt, Array, Deployment, ResultsVersion
 from deployments.operations.array.services import prune_old_arrays
 from deployments.operations.cleanup.removal import prune_old_deployments
+from deployments.spec.formats.results import Omission, OmissionKind
 from deployments.storage.files.services import open_store_for_upload
 from deployments.storage.results.capacity import notify_of_full_store
 from deployments.storage.volume import removal as volume_removal
@@ -140,6 +141,25 @@ def test_replaced_instance_stays_until_a_successor_has_continued_its_results(sce
     successor.checkpoint = first.digest
     drop_superseded_versions(successor, 0)
     assert is_stored(first) and prune_replaced_instances(timezone.now() + YEAR) == 1
+
+
+@pytest.mark.parametrize(
+    ("cause", "omissions", "is_kept"),
+    [
+        pytest.param("evicted", [], False, id="interrupted"),
+        pytest.param("exit_code", [], True, id="crashed"),
+        pytest.param("evicted", [Omission("too large", OmissionKind.SKIPPED)], True, id="files skipped"),
+    ],
+)
+def test_continued_version_goes_only_if_the_next_one_has_all_its_work(scene, cause, omissions, is_kept):
+    first = run_job(scene, image="failing", content="the work of a week")
+    AllocationAttempt.objects.update(cause=cause)
+    job = first.allocation
+    job.attempt += 1
+    second = store_results(job, "/out", "0=")
+    ResultsVersion.objects.filter(pk=second.pk).update(omissions=[item.document() for item in omissions])
+    drop_superseded_versions(job, 0)
+    assert ResultsVersion.objects.filter(pk=first.pk).exists() == is_kept
 
 
 @pytest.mark.parametrize(("scope", "kept_count"), [(0, RESTARTED_KEPT + 2), (None, 9)])
