@@ -179,6 +179,20 @@ def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
         assert len(routers(one)) == 1
 
 
+def test_services_cannot_connect_to_a_laptop(bed: Bed, shop: Shop, laptop: Namespace, tmp_path: Path) -> None:
+    one, two = bed.sites
+    shop.apply({"web": one, "db": two})
+    config = one.cli("connect", "shop").stdout
+    address = config.partition("Address = ")[2].partition("/")[0]
+    with tunnel(laptop, config, tmp_path) as computer, laptop.serving("private") as server:
+        assert computer.fetch(f"{address}:{server.port}") == "private"
+        for service in ("web", "db"):
+            computer.reaches(f"{service}.internal", service)
+            request = ("timeout", "3", "wget", "-qO-", f"http://{address}:{server.port}/")
+            assert one.cli("exec", "shop", service, "--", *request, check=False).returncode != 0
+        assert len(server.arrivals) == 1
+
+
 def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
     bed: Bed, shop: Shop, laptop: Namespace, tmp_path: Path
 ) -> None:

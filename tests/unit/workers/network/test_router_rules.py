@@ -28,7 +28,7 @@ from workers.network.router.keys import (
     RouterIdentityStore,
     read_router_port_range,
 )
-from workers.network.router.rules import names, settings
+from workers.network.router.rules import names, packets, settings
 from workers.network.router.rules.layout import (
     UNROUTABLE,
     RouterAttachment,
@@ -111,6 +111,13 @@ def test_members_without_a_common_segment_still_have_a_link():
 def test_a_client_of_another_router_is_reached_through_that_one():
     (peer,) = laid_out(plan(member("far", 1), member("client:1", 4, via="far"))).peers
     assert (peer.member, is_in_networks(USUAL[512 + 32 * 4], peer.ranges)) == ("far", True)
+
+
+def test_new_connections_to_a_client_are_dropped_before_any_rule_accepts_them():
+    ruleset = packets.render_router_ruleset(laid_out(plan(member("client:1", 4, via="me"))), ())
+    forward = ruleset.partition("chain forward")[2]
+    drop = "ip daddr { 10.216.6.128/27, 10.216.10.128/27 } ct state new,invalid,untracked drop"
+    assert forward.index(drop) < forward.index(f"ip daddr {USUAL} accept")
 
 
 def test_old_address_forwards_to_the_newest_unless_it_is_in_use_again():

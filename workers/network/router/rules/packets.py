@@ -116,6 +116,10 @@ def _build_forward_rules(layout: RouterLayout) -> Iterator[str]:
     max_segment_size = MTU - TCP_HEADERS
     yield f"tcp flags syn tcp option maxseg size > {max_segment_size} tcp option maxseg size set {max_segment_size}"
     yield f"{FROM_TUNNEL} {TO_TUNNEL} meta mark {RELAYING} accept"
+    clients = [network for peer in layout.peers if peer.address is None for network in peer.ranges]
+    if clients:
+        # A connected computer only gets replies. Otherwise the containers and their lenders would reach its ports.
+        yield f"ip daddr {_format_set(clients)} ct state new,invalid,untracked drop"
     for number, interface in _list_bridged(layout):
         inside, reserved = (
             f"ip saddr {interface.subnet} ip daddr {interface.subnet}",
@@ -128,7 +132,6 @@ def _build_forward_rules(layout: RouterLayout) -> Iterator[str]:
         yield f"ip daddr {reserved} drop"
         yield f"{FROM_TUNNEL} oifgroup {number} {inside} ip daddr {_format_set(interface.ranges)} accept"
         yield f"iifgroup {number} oifgroup {number} {inside} ct status dnat accept"
-    clients = [network for peer in layout.peers if peer.address is None for network in peer.ranges]
     for interface in layout.interfaces:
         if here := [network for network in clients if network.subnet_of(interface.subnet)]:
             yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {_format_set(here)} ip daddr {interface.subnet} accept"
