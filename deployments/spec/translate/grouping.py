@@ -210,7 +210,8 @@ def _read_backup(own: ComposeSection) -> dict[str, object]:
         "leave_out": backup.read_texts("leave_out"),
     }
     backup.report_unread_fields(known_fields=frozenset(fields))
-    return {key: value for key, value in fields.items() if value}
+    # A `pause` that is off stays, because a database without any `backup` is paused.
+    return {key: value for key, value in fields.items() if value or key == "pause"}
 
 
 def _read_location(own: ComposeSection) -> dict[str, list[dict[str, str]]]:

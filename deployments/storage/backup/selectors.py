@@ -17,6 +17,7 @@ from deployments.lifecycle.version.selectors import find_readable_ensemble, load
 from deployments.models import Allocation, VolumeBackup
 from deployments.spec.ensemble.model import BackupSpec
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
+from deployments.storage.backup.databases import choose_backup_spec
 from deployments.storage.transfer.services import explain_copy_blocker, require_transfer_support
 from deployments.storage.volume.selectors import map_mounting_allocations
 from node.backup.models import Snapshot
@@ -68,7 +69,7 @@ def _resolve_backup_spec(row: Allocation) -> BackupSpec:
         for key in (row.version_id, row.deployment.version_id)
     )
     chosen = wanted if own and wanted and own.hash == wanted.hash else own
-    return (chosen and chosen.spec.backup) or BackupSpec()
+    return choose_backup_spec(chosen.spec) if chosen else BackupSpec()
 
 
 def list_written_volumes(allocations: Sequence[Allocation]) -> list[Volume]:

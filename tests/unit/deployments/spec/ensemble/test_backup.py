@@ -12,6 +12,7 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import BackupSpec
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.translate import translate_compose
+from deployments.storage.backup.databases import choose_backup_spec
 from tests.support.deployments import factories
 
 WRITTEN = {"command": ["dump", "-a"], "timeout": "1h", "pause": True, "leave_out": ["/cache/"]}
@@ -59,3 +60,17 @@ def test_compose_service_declares_backup_under_x_dms(command: str, words: tuple[
     assert ensemble and ensemble.allocations["db"].backup == BackupSpec(
         words, READ.timeout_ns, True, READ.leave_out
     )
+
+
+@pytest.mark.parametrize(
+    ("service", "pauses"),
+    [
+        ("image: 'postgres:17'", True),
+        ("image: 'registry.lab:5000/library/mariadb'", True),
+        ("image: postgres, x-dms: {backup: {pause: false}}", False),
+        ("image: supabase/postgres-meta", False),
+    ],
+)
+def test_database_is_paused_for_its_backup_by_default(service: str, pauses: bool) -> None:
+    ensemble = translate_compose(f"services: {{db: {{{service}}}}}").ensemble
+    assert choose_backup_spec(ensemble.allocations["db"]).pause is pauses
