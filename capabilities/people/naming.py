@@ -2,7 +2,8 @@
 
 Nobody can take over a name by sharing something, because what others have counts only if the caller has nothing of
 that name, and only if it is clear whose is meant. Work that uses a name later stores the owner beside it, and the name
-then means nobody else's. Things without an owner, such as sites, only need `require_unique`.
+then means nobody else's. Deleting needs the owner's name or an id. Things without an owner, such as sites, only need
+`require_unique`.
 """
 
 from __future__ import annotations
@@ -57,6 +58,20 @@ def filter_by_owned_name(
     if len(owners) > 1:
         raise _build_ambiguity_refusal(what, key if owner_filter is None else name, owners)
     return matches
+
+
+def require_owner_in_name(identity: Identity, key: str, owner: Identity | None, name: str) -> None:
+    """Raise Refusal if `key` is the bare name of somebody else's object, which the identity is about to delete.
+
+    Otherwise a repeated `delete` would go on to the object of a colleague, once the caller's own is gone.
+    """
+    if key == name and owner not in (identity, None):
+        raise Refusal(
+            "owner_needed",
+            f"you have nothing called {name}; this one belongs to {owner}",
+            status=409,
+            hint=f"to delete theirs, write {format_qualified_name(owner, name)}",
+        )
 
 
 def pick_by_owner(by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = "") -> list[Match]:

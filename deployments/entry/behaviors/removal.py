@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.db import transaction
 from pydantic import AliasChoices, Field
 
+from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_time_or_span
@@ -123,6 +124,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    require_owner_in_name(call.invoker, request.id, deployment.owner, deployment.name)
     require_not_array_task(deployment, f"{DMS} deployments array delete deletes it with its array")
     one_offs, leftovers = [], []
     if request.with_volumes:

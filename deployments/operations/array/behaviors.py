@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
 from deployments.access.sharing.teams import require_permitted_team
@@ -179,6 +180,7 @@ def _resize_ensemble(array: Array, request: messages.RetryRequest) -> SubmittedF
 def array_delete(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
     """Delete an ended array with the logs and results of its tasks."""
     array = get_array(call.invoker, request.id, to=call.path)
+    require_owner_in_name(call.invoker, request.id, array.owner, array.name)
     delete_array(array, actor=call.invoker.did)
     return messages.ArrayResponse(array=_serialize_array(array, call.invoker))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.refusal import not_found
 from deployments.models import Schedule, ScheduleRun
 from deployments.operations.schedule import messages, services
@@ -115,6 +116,7 @@ def schedule_resume(call: Call, request: messages.ScheduleRequest) -> messages.S
 def schedule_delete(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleDeleteResponse:
     """Delete a schedule with its ended runs and their logs. Volumes stay."""
     schedule = _get_requested_schedule(call, request)
+    require_owner_in_name(call.invoker, request.id, schedule.owner, schedule.name)
     return messages.ScheduleDeleteResponse(
         name=schedule.name, running=services.delete_schedule(schedule, call.invoker)
     )

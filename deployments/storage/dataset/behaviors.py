@@ -7,6 +7,7 @@ from datetime import datetime
 from django.db import transaction
 from pydantic import Field
 
+from capabilities.people.naming import require_owner_in_name
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments
@@ -157,6 +158,7 @@ def dataset_audience(call: Call, request: AudienceRequest) -> DatasetItem:
 def dataset_withdraw(call: Call, request: WithdrawRequest) -> Done:
     """Let nothing new mount a dataset, or one version. Its files are deleted everywhere once nothing mounts them."""
     dataset = _require_own_dataset(call, request.name, or_operator=True)
+    require_owner_in_name(call.invoker, request.name, dataset.owner, dataset.name)
     versions = dataset.versions.exclude(state=DatasetVersion.State.WITHDRAWN)
     if request.number and not (versions := versions.filter(number=request.number)):
         raise not_found("version", f"{dataset.name}@{request.number}")

@@ -9,7 +9,7 @@ from django.db import IntegrityError, transaction
 from django.db.models import Sum
 
 from capabilities.models import Identity
-from capabilities.people.naming import describe_owner, filter_by_owned_name
+from capabilities.people.naming import describe_owner, filter_by_owned_name, require_owner_in_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.supplies import Supply
@@ -81,6 +81,7 @@ def delete_disk_image(identity: Identity, name: str) -> VmImage:
             status=403,
             hint="ask them, or an operator of the site, to delete it",
         )
+    require_owner_in_name(identity, name, row.owner, row.name)
     VmImage.objects.filter(pk=row.pk).delete()
     return row
 

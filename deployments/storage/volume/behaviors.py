@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from capabilities.limits.locks import hold_cache_lock
-from capabilities.people.naming import filter_by_owned_name
+from capabilities.people.naming import filter_by_owned_name, require_owner_in_name
 from capabilities.people.services import resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -125,6 +125,8 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
     row = resolve_requested_volume(call, request)
     require_volume_permission(call.invoker, row, call.path)
+    if not (request.id or request.owner):
+        require_owner_in_name(call.invoker, request.name, row.owner, row.name)
     removal.delete_volume(row, call.invoker)
     return VolumeDeleteResponse(
         ok=True,

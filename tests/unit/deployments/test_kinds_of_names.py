@@ -22,6 +22,7 @@ from deployments.storage.image.services import find_disk_image
 from deployments.storage.volume.behaviors import resolve_requested_volume
 from deployments.storage.volume.messages import VolumeInfoRequest
 from dmsweb.cli.common import signing
+from node.actors.invocation import invoke
 from node.actors.registry import Call
 from node.models import Node, Peer, Snapshot, Volume
 from node.peers.behaviors.outgoing import require_known_peer
@@ -117,6 +118,26 @@ def test_name_resolves_to_the_callers_own_object_or_the_only_match(scene, kind):
     assert find(scene.root, NAME).owner == scene.root
     assert find(scene.root, f"bob/{NAME}").owner == scene.bob
     assert find(scene.root, f"{scene.alice.did}/{NAME}").owner == scene.alice
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "field"),
+    [
+        ("Array", "/dms/node/deployment/array/delete", "ID"),
+        ("Dataset", "/dms/node/volume/dataset/withdraw", "Name"),
+        ("Deployment", "/dms/node/deployment/delete", "ID"),
+        ("Schedule", "/dms/node/deployment/schedule/delete", "ID"),
+        ("VmImage", "/dms/node/vm/image/delete", "Name"),
+        ("Volume", "/dms/node/volume/delete", "Name"),
+    ],
+)
+def test_bare_name_deletes_nothing_of_another_person(scene, kind, path, field):
+    add, find = OWNED[kind]
+    add(scene, scene.alice)
+    with pytest.raises(Refusal) as caught:
+        invoke(identity=scene.root, path=path, payload={field: NAME}, source="cli")
+    assert caught.value.hint == f"to delete theirs, write alice/{NAME}"
+    assert find(scene.root, NAME).owner == scene.alice
 
 
 def test_own_schedule_without_a_run_does_not_mean_somebody_elses_work(scene):
