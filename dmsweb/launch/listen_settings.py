@@ -21,6 +21,7 @@ from dmsweb.launch.listen import LOOPBACK, is_own_address
 from dmsweb.launch.processes import members, table
 
 SETTINGS_FILE = ("run", "listen.json")
+PLAIN_HTTP_VARIABLES = ("DMS_PUBLIC_URL", "DMS_TRUSTED_PROXIES", "DMS_PEER_PLAIN_HTTP")
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,8 @@ class ListenOptions:
     bind: str | None = None
     port: int | None = None
     tls: bool | None = None
+    # Nothing says that a proxy or a trusted network protects the logins.
+    needs_own_tls: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +44,13 @@ class ListenSettings:
     tls: bool = False
 
     def apply(self, options: ListenOptions) -> ListenSettings:
-        """Return these settings with the values that `options` has."""
+        """Return these settings with the values that `options` has. Leaving the loopback address turns TLS on."""
+        bind = self.bind if options.bind is None else options.bind
+        exposes_logins = options.needs_own_tls and is_loopback_host(self.bind) and not is_loopback_host(bind)
         return ListenSettings(
-            bind=self.bind if options.bind is None else options.bind,
+            bind=bind,
             port=self.port if options.port is None else options.port,
-            tls=self.tls if options.tls is None else options.tls,
+            tls=(self.tls or exposes_logins) if options.tls is None else options.tls,
         )
 
     def describe(self) -> str:
@@ -63,7 +68,12 @@ def read_listen_options(bind: str | None = None, port: int | None = None) -> Lis
     """Return the options of a command together with DMS_PORT and DMS_TLS. Raises Refusal if one is not valid."""
     if bind is not None and not bind.strip():
         raise Refusal("cannot_start", "--bind is empty", hint=f"give an address, such as {LOOPBACK}")
-    return ListenOptions(bind, _read_port_variable() if port is None else port, _read_tls_variable())
+    return ListenOptions(
+        bind,
+        _read_port_variable() if port is None else port,
+        _read_tls_variable(),
+        needs_own_tls=not any(map(os.environ.get, PLAIN_HTTP_VARIABLES)),
+    )
 
 
 def _read_port_variable() -> int | None:

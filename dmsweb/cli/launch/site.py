@@ -58,7 +58,7 @@ BENCH_COLUMNS = {
 @click.option(
     "--bind",
     metavar="ADDRESS",
-    help="Address to listen on; with DMS_TLS=self, the site serves HTTPS there. "
+    help="Address to listen on. For other machines, the site serves HTTPS, unless DMS_TLS=off. "
     "Default: the last one used, else 127.0.0.1.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Return when the site is ready; it keeps running.")

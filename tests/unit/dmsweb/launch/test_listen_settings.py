@@ -69,6 +69,29 @@ def test_only_a_set_tls_variable_changes_tls(monkeypatch, value, expected):
     assert listen_settings.read_listen_options().tls is expected
 
 
+@pytest.mark.parametrize(
+    ("remembered_bind", "bind", "variables", "has_tls"),
+    [
+        ("127.0.0.1", "192.0.2.7", {}, True),
+        ("127.0.0.1", "0.0.0.0", {}, True),
+        ("127.0.0.1", "127.0.0.2", {}, False),
+        ("127.0.0.1", "192.0.2.7", {"DMS_TLS": "off"}, False),
+        ("127.0.0.1", "192.0.2.7", {"DMS_PUBLIC_URL": "https://dms.example.org"}, False),
+        ("192.0.2.7", "192.0.2.7", {}, False),
+    ],
+)
+def test_opening_the_site_to_other_machines_turns_tls_on(
+    home, monkeypatch, remembered_bind, bind, variables, has_tls
+):
+    for name in ("DMS_TLS", *listen_settings.PLAIN_HTTP_VARIABLES):
+        monkeypatch.delenv(name, raising=False)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    record_start(home, ListenSettings(remembered_bind))
+    options = listen_settings.read_listen_options(bind)
+    assert listen_settings.choose_usable_settings(home, options).tls is has_tls
+
+
 def test_invalid_tls_variable_is_refused_with_the_valid_values(monkeypatch):
     monkeypatch.setenv("DMS_TLS", "yes")
     with pytest.raises(Refusal, match="use self, or off"):
