@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -55,12 +56,19 @@ def test_proxy_variables_match_those_of_the_docker_client(rig, configure, per_en
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
 def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_proxies):
     engine = Engine()
-    assert get_proxies(engine, rig.request(of_other_site=True)) == {}
+    assert not any(get_proxies(engine, rig.request(of_other_site=True)).values())
     for reach in (Reach.INTERNET, Reach.NOTHING):
         assert get_proxies(engine, rig.request(egress=Egress(reach), get_proxy_grant=ADMINISTRATOR)) == {}
     configure(default={"httpProxy": "http://me:a@b/c@127.0.0.1:9", "allProxy": "me:a://b@127.0.0.1:9"})
     proxies = get_proxies(engine, rig.request())
     assert (proxies["HTTP_PROXY"], proxies["all_proxy"]) == (PLAIN, "127.0.0.1:9")
+
+
+@pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
+def test_guest_on_podman_gets_empty_variables_in_place_of_those_of_the_engine(rig, get_proxies):
+    podman = SimpleNamespace(traits=SimpleNamespace(podman=True))
+    proxies = get_proxies(podman, rig.request(of_other_site=True))
+    assert (proxies["http_proxy"], proxies["HTTPS_PROXY"]) == ("", "")
 
 
 def test_workload_proxy_variable_overrides_upper_and_lower_case_defaults(rig, configure):

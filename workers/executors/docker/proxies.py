@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -31,18 +31,30 @@ def get_container_proxies(engine: Engine, request: ExecutionRequest) -> dict[str
     if proxies.keys() - {NO_PROXY} and proxies.get(NO_PROXY) != "*":
         hosts = (proxies.get(NO_PROXY, ""), *LOCAL_HOSTS, *grant.direct_hosts)
         proxies[NO_PROXY] = ",".join(filter(None, hosts))
-    return _spell_variables(proxies, parse_variables(request.workload.environment))
+    own_names = parse_variables(request.workload.environment)
+    return _hide_engine_proxies(engine, request, own_names) | _spell_variables(proxies, own_names)
 
 
 def get_build_proxies(engine: Engine, request: ExecutionRequest) -> dict[str, str]:
     """Return the variables to add to the commands of a build."""
     proxies, _ = _get_granted_proxies(engine, request)
-    return _spell_variables(proxies, request.workload.build.args if request.workload.build else ())
+    own_names = request.workload.build.args if request.workload.build else ()
+    return _hide_engine_proxies(engine, request, own_names) | _spell_variables(proxies, own_names)
 
 
 def strip_credentials(address: str) -> str:
     """Return the address of a proxy without its user and password."""
     return CREDENTIALS.sub(r"\1", address)
+
+
+def _hide_engine_proxies(
+    engine: Engine, request: ExecutionRequest, own_names: Container[str]
+) -> dict[str, str]:
+    """Return empty variables for a guest on Podman, which would pass on those of its service, with their passwords."""
+    if not (request.of_other_site and engine.traits.podman):
+        return {}
+    spellings = (spelling for name in PROXY_VARIABLES for spelling in (name.upper(), name))
+    return {spelling: "" for spelling in spellings if spelling not in own_names}
 
 
 def _get_granted_proxies(engine: Engine, request: ExecutionRequest) -> tuple[dict[str, str], ProxyGrant]:
