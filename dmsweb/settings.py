@@ -176,7 +176,6 @@ _issuer = env_text("DMS_OIDC_ISSUER")
 OIDC_NAME = env_text("DMS_OIDC_NAME", "single sign-on") if _issuer else ""
 OIDC_GROUPS = parse_group_rules(env_text("DMS_OIDC_GROUPS"))
 OIDC_GROUPS_CLAIM = env_text("DMS_OIDC_GROUPS_CLAIM", "groups")
-OIDC_OMITS_EMPTY_GROUPS = env_bool("DMS_OIDC_OMITS_EMPTY_GROUPS", False)
 SOCIALACCOUNT_PROVIDERS = {
     "openid_connect": {
         "OAUTH_PKCE_ENABLED": True,

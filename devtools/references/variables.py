@@ -146,11 +146,6 @@ GROUPS: dict[str, list[Variable]] = {
             "roles and teams.",
         ),
         V("DMS_OIDC_GROUPS_CLAIM", "The claim that contains the groups.", "`groups`"),
-        V(
-            "DMS_OIDC_OMITS_EMPTY_GROUPS",
-            "Set it to `1` if the provider omits that claim for a person without groups.",
-            "off",
-        ),
         V("DMS_OIDC_LOGIN_MAX_S", "How long a login through the provider lasts."),
         V("DMS_API_TOKEN_LIFETIME_S", "The default lifetime of an API token."),
         V("DMS_API_TOKEN_LIFETIME_MAX_S", "The maximum lifetime of an API token."),

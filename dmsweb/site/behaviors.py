@@ -47,7 +47,6 @@ class SiteSettingsRequest(Message):
     login_scope: str | None = None
     login_groups: str | None = Field(None, description="Roles and teams by group: admins=admin; *=deployer.")
     login_groups_claim: str | None = None
-    login_omits_empty_groups: bool | None = None
     through: str | None = Field(
         None,
         max_length=300,

@@ -214,7 +214,7 @@ class LoginForm(SettingsSectionForm):
 
     key, title, icon = "login", "Login provider", "login"
     about = "People can log in through an OpenID Connect provider. Passwords and passkeys keep working."
-    folded = ("login_scope", "login_groups", "login_groups_claim", "login_omits_empty_groups")
+    folded = ("login_scope", "login_groups", "login_groups_claim")
     login_issuer = _build_text_field(
         "Address of the provider", example="https://login.example.org/realms/lab"
     )
@@ -230,9 +230,6 @@ class LoginForm(SettingsSectionForm):
         "admins=admin; *=deployer",
     )
     login_groups_claim = _build_text_field("Claim with the groups")
-    login_omits_empty_groups = forms.BooleanField(
-        label="The provider leaves that claim out for people without groups", required=False
-    )
 
     def test(self) -> SettingsFinding:
         """Read the provider's description."""

@@ -62,12 +62,6 @@ SETTINGS: Final = {
         SettingDefinition(
             "login_groups_claim", "DMS_OIDC_GROUPS_CLAIM", leader="login_issuer", default="groups"
         ),
-        SettingDefinition(
-            "login_omits_empty_groups",
-            "DMS_OIDC_OMITS_EMPTY_GROUPS",
-            "OIDC_OMITS_EMPTY_GROUPS",
-            "login_issuer",
-        ),
     )
 }
 

@@ -109,11 +109,6 @@ class SiteSettings(Recorded):
         blank=True,
         help_text="The name of the OpenID Connect claim that lists a person's groups.",
     )
-    login_omits_empty_groups = models.BooleanField(
-        "provider omits empty groups",
-        default=False,
-        help_text="Whether the provider leaves out the groups claim for a person without groups.",
-    )
 
     class Meta:
         verbose_name = verbose_name_plural = "site settings"

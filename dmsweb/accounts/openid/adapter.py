@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Any
 
 from allauth.socialaccount.adapter import get_adapter
-from allauth.socialaccount.models import SocialApp, SocialToken
+from allauth.socialaccount.models import SocialAccount, SocialApp, SocialToken
 from allauth.socialaccount.providers.base import AuthError
 from allauth.socialaccount.providers.oauth2.client import OAuth2Error
 from allauth.socialaccount.providers.openid_connect.provider import OpenIDConnectProvider
@@ -17,6 +17,7 @@ from django.shortcuts import render
 from requests import ConnectionError as NoConnection
 from requests import RequestException, Timeout
 
+from dmsweb.accounts.openid.provider import PROVIDER
 from dmsweb.accounts.openid.rules.claims import derive_login_nonce, validate_userinfo, verify_id_token
 from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError, validate_discovery_document
 
@@ -73,7 +74,22 @@ class CheckedAdapter(OpenIDConnectOAuth2Adapter):  # type: ignore[misc]
                 data["userinfo"] = validate_userinfo(claims, userinfo)
         except UntrustedProviderError as error:
             raise UntrustedLoginError(str(error)) from error
+        _require_same_issuer(request, claims["sub"], config["issuer"])
         return self.get_provider().sociallogin_from_response(request, data)
+
+
+def _require_same_issuer(request: HttpRequest, subject: str, issuer: str) -> None:
+    """Refuse a user id that an earlier provider has given out. The new one may mean somebody else by it.
+
+    The account's holder can connect the new provider after logging in another way.
+    """
+    account = SocialAccount.objects.filter(provider=PROVIDER, uid=subject).first()
+    if account is None or account.user_id == request.user.pk:
+        return
+    if account.extra_data.get("id_token", {}).get("iss", issuer) != issuer:
+        raise UntrustedLoginError(
+            "this user id was connected through another provider; log in another way, and connect it again"
+        )
 
 
 class CheckedProvider(OpenIDConnectProvider):  # type: ignore[misc]

@@ -44,7 +44,7 @@ def on_provider_login(request: HttpRequest, user: User, sociallogin: Any = None,
     provider_data = sociallogin.account.extra_data
     group_settings = load_group_settings()
     if group_settings.rules:
-        groups = extract_groups(provider_data, group_settings.claim, omits_empty=group_settings.omits_empty)
+        groups = extract_groups(provider_data, group_settings.claim)
         apply_provider_groups(user, groups, get_caller_address(request))
     # The login ends after this time, because not every provider announces that it has locked somebody out.
     request.session.set_expiry(timezone.now() + timedelta(seconds=NUMBERS.oidc_login_max_s))

@@ -15,11 +15,10 @@ PROVIDER = "oidc"
 
 @dataclass(frozen=True, slots=True)
 class GroupSettings:
-    """The `rules` for the provider's groups, the `claim` that has them, and whether it omits an empty list."""
+    """The `rules` for the provider's groups, and the `claim` that has them."""
 
     rules: tuple[GroupRule, ...]
     claim: str
-    omits_empty: bool
 
 
 def load_login_provider_name() -> str:
@@ -33,12 +32,10 @@ def load_login_provider_name() -> str:
 def load_group_settings() -> GroupSettings:
     """Return what the provider's groups mean at this site."""
     if settings.OIDC_NAME:
-        return GroupSettings(
-            settings.OIDC_GROUPS, settings.OIDC_GROUPS_CLAIM, settings.OIDC_OMITS_EMPTY_GROUPS
-        )
+        return GroupSettings(settings.OIDC_GROUPS, settings.OIDC_GROUPS_CLAIM)
     values = EffectiveSettings()
     rules = parse_group_rules(values.text("login_groups"))
-    return GroupSettings(rules, values.text("login_groups_claim"), bool(values["login_omits_empty_groups"]))
+    return GroupSettings(rules, values.text("login_groups_claim"))
 
 
 def find_stored_social_app() -> SocialApp | None:

@@ -37,12 +37,11 @@ def parse_group_rules(text: str) -> tuple[GroupRule, ...]:
     return tuple(rules)
 
 
-def extract_groups(
-    provider_data: dict[str, Any], claim: str, *, omits_empty: bool = False
-) -> frozenset[str] | None:
+def extract_groups(provider_data: dict[str, Any], claim: str) -> frozenset[str] | None:
     """Return the groups that the provider names, in the ID token or among what it says about the person.
 
-    None means that it does not say. `omits_empty`: this provider leaves the claim out for a person without groups.
+    Many providers leave the claim out for a person without groups. None means that the claim is unreadable, or only
+    refers to the groups.
     """
     parts = [provider_data.get(part, {}) for part in ("userinfo", "id_token")]
     claim_values = [part[claim] for part in parts if part.get(claim) is not None]
@@ -50,7 +49,7 @@ def extract_groups(
         names = [value] if isinstance(value, str) else value
         if isinstance(names, list) and all(isinstance(name, str) for name in names):
             return frozenset(names)
-    if omits_empty and not claim_values and not any(_is_distributed_claim(part, claim) for part in parts):
+    if not claim_values and not any(_is_distributed_claim(part, claim) for part in parts):
         return frozenset()
     return None
 

@@ -64,6 +64,19 @@ def test_user_with_a_connected_provider_account_can_log_in(people, provider):
     assert again.status_code == 403
 
 
+def test_user_id_of_an_earlier_provider_logs_nobody_in_until_its_holder_connects_again(people, provider):
+    account = connected(people, provider)
+    account.extra_data = {"id_token": {"iss": "https://earlier.example"}}
+    account.save()
+    refused = log_in(Client(), provider)
+    assert refused.status_code == 403
+    assert b"connected through another provider" in refused.content
+    holder = Client()
+    holder.force_login(people.bob)
+    assert log_in(holder, provider).status_code == 302
+    assert log_in(Client(), provider)["Location"] == "/"
+
+
 def test_provider_groups_set_role_and_teams_at_each_login(people, provider, settings):
     connected(people, provider)
     alice = people.identity("alice")
@@ -117,31 +130,30 @@ def lab(people, provider) -> None:
 
 
 @pytest.mark.parametrize(
-    ("claims", "userinfo", "omits_empty", "wanted"),
+    ("claims", "userinfo", "wanted"),
     [
-        ({}, {}, False, KEPT),
-        ({"groups": None}, {"groups": None}, False, KEPT),
-        ({"groups": ["staff"]}, {"groups": {"staff": 1}}, False, KEPT),
-        ({"groups": [{"name": "staff"}]}, {}, True, KEPT),
-        (OVERAGE, {}, True, KEPT),
-        ({"hasgroups": True}, {}, True, KEPT),
-        (OVERAGE, {"groups": []}, False, LOST),
-        ({"groups": []}, {}, False, LOST),
-        ({}, {}, True, LOST),
+        ({"groups": None}, {"groups": None}, LOST),
+        ({"groups": ["staff"]}, {"groups": {"staff": 1}}, KEPT),
+        ({"groups": [{"name": "staff"}]}, {}, KEPT),
+        (OVERAGE, {}, KEPT),
+        ({"hasgroups": True}, {}, KEPT),
+        (OVERAGE, {"groups": []}, LOST),
+        ({"groups": []}, {}, LOST),
+        ({}, {}, LOST),
     ],
 )
-def test_role_and_teams_are_removed_only_if_the_provider_reports_the_groups(
-    people, provider, lab, settings, claims, userinfo, omits_empty, wanted
+def test_role_and_teams_are_kept_only_if_the_groups_claim_is_unreadable(
+    people, provider, lab, settings, claims, userinfo, wanted
 ):
     settings.OIDC_GROUPS = parse_group_rules("staff=operator; staff=lab/vision:deployer")
-    settings.OIDC_OMITS_EMPTY_GROUPS = omits_empty
     provider.changed_userinfo = {"groups": ["staff"]}
     assert after_login(people, provider) == KEPT
     provider.changed_claims, provider.changed_userinfo = claims, userinfo
     assert after_login(people, provider) == wanted
 
 
-def test_wildcard_rules_only_add_rights_when_the_provider_sends_no_groups(people, provider, lab, settings):
+def test_wildcard_rules_only_add_rights_when_the_groups_are_unknown(people, provider, lab, settings):
+    provider.changed_claims = OVERAGE
     assign_role(people.bob, "viewer")
     settings.OIDC_GROUPS = parse_group_rules("guests=viewer; *=deployer")
     assert after_login(people, provider) == ("viewer", {})
