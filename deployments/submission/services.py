@@ -44,7 +44,7 @@ from deployments.services.succession import lock_predecessors, record_succession
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble import EnsembleParseResult, Problem
 from deployments.spec.ensemble.model import AllocationType, Ensemble
-from deployments.spec.ensemble.replica_expansion import apply_replica_counts, list_shared_writer_warnings
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.spec.ensemble.standby import list_standby_data_warnings
 from deployments.statements.submission import FileWarning, KeyWithoutEffect, Submitted
 from deployments.storage.files.services import require_uploaded_bundles
@@ -54,7 +54,7 @@ from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
 from deployments.storage.volume.homes import build_ensemble_bid_request
 from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
-from deployments.storage.volume.services import require_single_writer
+from deployments.storage.volume.services import require_no_new_shared_writers, require_single_writer
 from deployments.submission import gate
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.submitted_file import (
@@ -150,6 +150,7 @@ def submit_deployment(
     if not series:  # a schedule or an array was checked when it was stored
         replaced = Deployment.objects.filter(owner=owner, name=deployment_name) if replace_same else ()
         require_no_new_network_shares(config, read_versions(replaced))
+        require_no_new_shared_writers(config, read_versions(replaced))
     if not replace_same:
         require_single_writer(owner, deployment_name, config)
         require_unclaimed_addresses(owner, deployment_name, config)
@@ -237,7 +238,7 @@ def list_submission_warnings(
 ) -> tuple[Problem, ...]:
     """Return the warnings about an ensemble that has not been placed yet. With `own_only` it stays on this site."""
     ensemble = submitted.parsed.require_ensemble()
-    warnings = [*submitted.parsed.all_warnings, *list_shared_writer_warnings(ensemble)]
+    warnings = list(submitted.parsed.all_warnings)
     if len(ensemble.nodes) > 1 and gate.may_run_elsewhere(owner, ensemble):
         if not _can_all_share_network():
             warnings.append(MAY_BE_APART)
@@ -296,7 +297,6 @@ def record_version_notices(
     """Record timeline notices for a version: applied defaults, warnings, and fields that have no effect."""
     warnings = (
         *list_standby_data_warnings(ensemble),
-        *list_shared_writer_warnings(ensemble),
         *list_recovery_warnings(deployment, ensemble),
     )
     for event in (*default_notices, *(FileWarning(warning.message, warning.path) for warning in warnings)):

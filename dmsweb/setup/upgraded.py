@@ -17,8 +17,10 @@ from django.db.models import QuerySet
 
 from capabilities.people.models import RoleHolding
 from capabilities.selectors import get_site_context
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment, Job, Sharing, Transfer, WebAddress
 from deployments.rules.states import UNFINISHED
+from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
@@ -65,6 +67,12 @@ def _list_matching_deployments(pattern: str, upgraded_at: datetime) -> Iterable[
     return (name for name, ensemble in documents.iterator() if re.search(pattern, json.dumps(ensemble)))
 
 
+def _list_shared_writers(upgraded_at: datetime) -> Iterable[str]:
+    for name, version_id in _filter_older_deployments(upgraded_at).values_list("name", "version"):
+        if (ensemble := find_readable_ensemble(version_id)) and list_shared_writer_warnings(ensemble):
+            yield name
+
+
 def _has_managers(upgraded_at: datetime) -> bool:
     older = _filter_older_deployments(upgraded_at)
     return (
@@ -91,6 +99,7 @@ SIGNS: Final[Mapping[str, Sign]] = {
     "several_containers": partial(_list_matching_deployments, r'"executor": "docker".*"executor": "docker"'),
     "redundancy": partial(_list_matching_deployments, r'"redundancy": [1-9]'),
     "disputed_volumes": lambda _: Volume.objects.filter(disputed=True).values_list("name", flat=True),
+    "shared_writers": _list_shared_writers,
     "managers": _has_managers,
     "published": lambda at: (
         WebAddress.objects.filter(created_at__lt=at)
@@ -99,8 +108,7 @@ SIGNS: Final[Mapping[str, Sign]] = {
     ),
     "supplies": lambda _: (name for name in SUPPLIES if name in os.environ),
     "provider_groups": lambda _: (
-        ("DMS_OIDC_GROUPS" in os.environ and "DMS_OIDC_OMITS_EMPTY_GROUPS" not in os.environ)
-        or SiteSettings.objects.filter(login_groups__gt="", login_omits_empty_groups=False).exists()
+        "DMS_OIDC_GROUPS" in os.environ or SiteSettings.objects.filter(login_groups__gt="").exists()
     ),
     "guests": lambda at: Job.objects.filter(
         deployment__status__in=UNFINISHED, deployment__created_at__lt=at

@@ -26,7 +26,7 @@ services:
       SECRET_KEY: ${SECRET_KEY:-change-me}
     volumes:
       - static:/srv/static
-      - ./uploads:/srv/uploads
+      - {type: bind, source: ./uploads, target: /srv/uploads, x-dms: {shared: true}}
     depends_on:
       migrate:
         condition: service_completed_successfully
@@ -90,5 +90,6 @@ services:
 
 volumes:
   static:
+    x-dms: {shared: true}
   rows:
     driver: local

@@ -14,7 +14,6 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.update.changes import cancel_update, promote_update
 from deployments.lifecycle.content.services import ChangeTriggers
-from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.messages import DeploymentRequest
 from deployments.models import Deployment
 from deployments.operations.change import messages, selectors
@@ -48,10 +47,9 @@ from deployments.rules import states
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.services import require_no_new_shared_writers
 from deployments.submission.compose_file import derive_project_name, parse_ensemble_or_compose
 from deployments.submission.kept_options import keep_earlier_options
 from deployments.submission.submitted_file import SubmittedFile, override_max_runtime
@@ -240,24 +238,13 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
         )
     submitted = override_max_runtime(submitted, request.max_runtime_s)
     require_secrets(call.invoker, submitted.parsed.require_ensemble())
+    require_no_new_shared_writers(submitted.parsed.require_ensemble())
     machines = Machines.from_request(request.machines, call.source)
     response = _serialize_outlook(
         name, preview_first_version(call.invoker, call.node, submitted, name, machines)
     )
     volumes = describe_volumes(call.invoker, submitted.parsed.require_ensemble(), name)
-    writers = _describe_new_writers(Ensemble(), submitted.parsed.require_ensemble())
-    notes = [*(volume.sentence for volume in volumes), *writers]
-    return response.model_copy(update={"notes": notes, "second_writer": bool(writers)})
-
-
-def _describe_new_writers(before: Ensemble, after: Ensemble) -> list[str]:
-    """Return a sentence for each service whose copies begin to write to one volume."""
-    existing = list_shared_writer_warnings(before)
-    return [
-        f"{warning.message}; {warning.hint}"
-        for warning in list_shared_writer_warnings(after)
-        if warning not in existing
-    ]
+    return response.model_copy(update={"notes": [volume.sentence for volume in volumes]})
 
 
 def build_change_plan_response(change: VersionChange) -> messages.ChangePlanResponse:
@@ -266,10 +253,9 @@ def build_change_plan_response(change: VersionChange) -> messages.ChangePlanResp
     [base] = selectors.build_history_entries(
         selectors.defer_version_documents(deployment.versions.filter(pk=deployment.version_id))
     )
-    writers = _describe_new_writers(load_version_ensemble(deployment.version_id), change.ensemble)
     notes = [*(volume.sentence for volume in change.volumes), *map(str, change.notices), *change.kept_options]
     discarded = list_discarded_files(change)
-    notes += [*describe_discarded_files(discarded), *writers]
+    notes += describe_discarded_files(discarded)
     if deployment.status in states.TERMINAL:
         notes.append(f"{deployment.name} has ended, and starts again")
     elif change.difference and (update := selectors.find_active_update(deployment)):
@@ -280,7 +266,6 @@ def build_change_plan_response(change: VersionChange) -> messages.ChangePlanResp
         "stays": describe_what_stays(change),
         "notes": notes,
         "discards_unchanged": list_unchanged_services(discarded, change) or None,
-        "second_writer": bool(writers),
         "starts_empty": list_jobs_rerun_empty(change) or None,
     }
     return _serialize_outlook(deployment.name, preview_change(change)).model_copy(update=fields)

@@ -209,11 +209,6 @@ class ChangePlanResponse(Message):
     price_after: Shaped[TotalDocument] = Field(alias="PriceAfter", description=PRICE_HELP)
     lent: bool = Field(False, alias="Lent", description="A machine of another site takes part.")
     ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
-    second_writer: bool = Field(
-        False,
-        alias="SecondWriter",
-        description="Replicas would begin to write to one volume; a note says which.",
-    )
     discards_unchanged: list[str] | None = Field(None, alias="DiscardsUnchanged", description=DISCARDS_HELP)
     starts_empty: list[str] | None = Field(
         None,

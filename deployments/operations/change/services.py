@@ -54,7 +54,7 @@ from deployments.storage.secret.generation import generate_missing_secrets
 from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes
 from deployments.storage.volume.homes import list_mounted_volume_names
 from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
-from deployments.storage.volume.services import require_single_writer
+from deployments.storage.volume.services import require_no_new_shared_writers, require_single_writer
 from deployments.submission import gate
 from deployments.submission.kept_options import StoredFile
 from deployments.submission.references import resolve_name_owners
@@ -135,6 +135,7 @@ def build_version_change(
     require_volumes_follow(deployment, config)
     require_running_at_site(deployment, config)
     require_no_new_network_shares(config, read_versions([deployment]))
+    require_no_new_shared_writers(config, read_versions([deployment]))
     mounted = {name for node in wanted.nodes for name in list_mounted_volume_names(wanted, node)}
     volumes = [
         VolumeDescription(volume.name, volume.exists)

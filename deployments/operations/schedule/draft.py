@@ -29,6 +29,7 @@ from deployments.spec.ensemble.document import deserialize_ensemble, serialize_e
 from deployments.spec.ensemble.model import Ensemble, Timing
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.volume.network_shares import require_no_new_network_shares
+from deployments.storage.volume.services import require_no_new_shared_writers
 from deployments.submission import gate
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.kept_options import StoredFile, keep_earlier_options
@@ -96,9 +97,9 @@ def build_schedule_draft(
     work = replace(work, given=replace(work.given, name_owners=name_owners))
     run_ensemble = pin_dataset_versions(owner, run_ensemble, name_owners)
     require_deployable(owner, node, apply_site_defaults(owner, run_ensemble, name_owners)[0], name_owners)
-    require_no_new_network_shares(
-        run_ensemble, [deserialize_ensemble(old.ensemble)] if old and old.ensemble else []
-    )
+    earlier = [deserialize_ensemble(old.ensemble)] if old and old.ensemble else []
+    require_no_new_network_shares(run_ensemble, earlier)
+    require_no_new_shared_writers(run_ensemble, earlier)
     if not request.dry_run:
         run = gate.AdmissionRequest(
             owner=owner,

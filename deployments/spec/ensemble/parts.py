@@ -24,7 +24,7 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
     between ensemble nodes, for which the orchestrator waits, and backups, moves, sleep and scaling, which it carries
-    out. `shared` only silences a warning here. For a provider, `restore` is `redeploy`.
+    out. `shared` only lifts a refusal here. For a provider, `restore` is `redeploy`.
     """
     nodes = {
         name: replace(

@@ -28,7 +28,8 @@ from deployments.spec.ensemble.problems import Problem, join_field_path
 from deployments.spec.ensemble.workload.options import SHARED_NETWORK
 
 SHARE_OR_SPREAD: Final = (
-    "if they get along with that, write `shared: true` for the volume; or spread them over machines"
+    "if that is safe, write `shared: true` for the volume, in a compose file under its `x-dms`; "
+    "or spread the replicas over machines"
 )
 _NUMBER: Final = re.compile(r"-([0-9]+)$")
 

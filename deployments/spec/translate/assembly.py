@@ -108,8 +108,10 @@ def _resolve_dependencies(
         if other is None or name == service.name:
             del service.depends_on[name]
             what = "itself" if other is not None else f"{name[:60]!r}, which is not there"
+            is_left_out = other is None and join_field_path("services", name) in notes.listed
             if wait.required:
-                notes.record_difference(path, wait.mark, f"it waits for {what}")
+                record = notes.record_difference if is_left_out else notes.record_error
+                record(path, wait.mark, f"it waits for {what}")
             continue
         if wait.condition == COMPLETED:
             other.task = other.awaited_to_end = True

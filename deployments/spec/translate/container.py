@@ -23,8 +23,6 @@ def read_container(service: ComposeSection, label_files: dict[str, str]) -> dict
     if service.read_flag("read_only"):
         options["read_only"] = True
     options |= read_shm_size(service)
-    if folders := service.read_texts("tmpfs"):
-        options["tmpfs"] = folders
     if limits := _read_ulimits(service):
         options["ulimits"] = limits
     if text := service.read_text(GRACE):
@@ -110,7 +108,7 @@ def _read_grace_period(service: ComposeSection, text: str) -> dict[str, str]:
     try:
         longer = units.parse_duration_ns(text) > GRACE_MAX_S * 1e9
     except units.InvalidQuantityError as error:
-        service.record_difference(GRACE, str(error), "such as 1m30s")
+        service.record_error(GRACE, str(error), "such as 1m30s")
         return {}
     if longer:
         service.record_difference(GRACE, f"{text[:40]} is too long: it is {GRACE_MAX_S:g}s here")
@@ -128,7 +126,7 @@ def _read_ulimits(service: ComposeSection) -> dict[str, Any]:
         if name not in LIMITS:
             limits.record_difference(name, f"the limit {name[:20]}: a workload cannot set it")
         elif soft is None and hard is None:
-            limits.record_difference(name, "a limit is a number, or a map with soft and hard")
+            limits.record_error(name, "a limit is a number, or a map with soft and hard")
         else:
             ulimits[name] = {"soft": hard if soft is None else soft, "hard": soft if hard is None else hard}
     return ulimits

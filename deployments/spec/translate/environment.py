@@ -72,7 +72,7 @@ def read_environment_entries(service: ComposeSection) -> list[tuple[str, str | N
                 value = None if item.value is None else item.text
                 entries.append((key, value, join_field_path(path, key), node.locate_key(key)))
             else:
-                service.notes.record_difference(
+                service.notes.record_error(
                     join_field_path(path, key), node.locate_key(key), "a variable must be one value"
                 )
         return entries
@@ -81,7 +81,7 @@ def read_environment_entries(service: ComposeSection) -> list[tuple[str, str | N
             key, equals, value = item.text.partition("=")
             entries.append((key, value if equals else None, where, item.mark))
         else:
-            service.notes.record_difference(where, item.mark, "write KEY=VALUE")
+            service.notes.record_error(where, item.mark, "write KEY=VALUE")
     return entries
 
 

@@ -58,7 +58,7 @@ def _read_test_command(check: ComposeSection) -> list[str] | None:
     else:
         test_words = extract_text_list(test) or []
     if test_words[:1] not in (["CMD"], ["CMD-SHELL"], ["NONE"]):
-        check.record_difference("test", "a test that begins with none of CMD, CMD-SHELL and NONE")
+        check.record_error("test", "a test that begins with none of CMD, CMD-SHELL and NONE")
         return None
     command = ["sh", "-c", " ".join(test_words[1:])] if test_words[0] == "CMD-SHELL" else test_words[1:]
     if test_words[0] != "NONE" and not all(word.strip() for word in command):
@@ -82,7 +82,7 @@ def _read_duration(check: ComposeSection, key: str) -> str:
     nanoseconds = parse_compose_duration_ns(text)
     longest = _LONGEST_S[key]
     if not nanoseconds:
-        check.record_difference(key, f"{text[:40]!r} is no duration", "such as 30s or 1m30s")
+        check.record_error(key, f"{text[:40]!r} is no duration", "such as 30s or 1m30s")
         return ""
     if nanoseconds > longest * 1e9:
         check.record_difference(key, f"{text[:40]} is too long: it is {longest:g}s here")

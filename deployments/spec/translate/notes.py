@@ -153,7 +153,7 @@ class ComposeSection:
             return ""
         if isinstance(node, Scalar):
             return node.text
-        self.record_difference(key, f"must be a single value, not {describe_node_type(node)}")
+        self.record_error(key, f"must be a single value, not {describe_node_type(node)}")
         return ""
 
     def read_flag(self, key: str) -> bool:
@@ -167,7 +167,7 @@ class ComposeSection:
             return None
         if isinstance(node, Mapping):
             return ComposeSection(self.notes, self.format_path(key), node)
-        self.record_difference(key, f"must be a map, not {describe_node_type(node)}")
+        self.record_error(key, f"must be a map, not {describe_node_type(node)}")
         return None
 
     def read_list(self, key: str) -> list[tuple[str, Tree]]:
@@ -181,7 +181,7 @@ class ComposeSection:
             ]
         if isinstance(node, Scalar):
             return [(self.format_path(key), node)]
-        self.record_difference(key, "must be a list, not a map")
+        self.record_error(key, "must be a list, not a map")
         return []
 
     def read_scalars(self, key: str) -> list[Scalar]:
@@ -191,7 +191,7 @@ class ComposeSection:
             if isinstance(item, Scalar):
                 values.append(item)
             else:
-                self.notes.record_difference(
+                self.notes.record_error(
                     path,
                     item.mark,
                     f"must be a single value, not {describe_node_type(item)}",
@@ -213,12 +213,16 @@ class ComposeSection:
             if isinstance(item, Scalar):
                 values[name] = item
             else:
-                self.notes.record_difference(
+                self.notes.record_error(
                     join_field_path(self.format_path(key), name),
                     item.mark,
                     f"must be a single value, not {describe_node_type(item)}",
                 )
         return values
+
+    def record_error(self, key: str, message: str, hint: str = "") -> None:
+        """Note a member without which the service would not be what the file says. There will be no ensemble."""
+        self.notes.record_error(self.format_path(key), self.locate_key(key), message, hint)
 
     def record_difference(self, key: str, message: str, hint: str = "") -> None:
         """Note that a member is not carried over."""
@@ -249,9 +253,7 @@ class ComposeSection:
         """Refuse a misspelt member, as compose does. One that resembles none may be from a later specification."""
         if close := _list_close_matches(key[:60].lower(), known_fields):
             message = f"{key[:60]!r} is not a field of compose files"
-            self.notes.record_error(
-                self.format_path(key), self.locate_key(key), message, f"did you mean {close[0]}?"
-            )
+            self.record_error(key, message, f"did you mean {close[0]}?")
         else:
             self.record_difference(key, "this program does not know the field")
 

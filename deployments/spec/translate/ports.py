@@ -60,7 +60,7 @@ def _expand_port_entry(
         host, published = match["host"] or "", match["published"] or ""
         target, protocol = match["target"], match["protocol"] or "tcp"
     else:
-        notes.record_difference(path, item.mark, "no port that can be read", "such as 8080:80 or 53:53/udp")
+        notes.record_error(path, item.mark, "no port that can be read", "such as 8080:80 or 53:53/udp")
         return []
     protocol = protocol.lower()
     if protocol not in ("tcp", "udp"):
@@ -68,7 +68,7 @@ def _expand_port_entry(
         return []
     inside, outside = _parse_range(target), _parse_range(published) if published else None
     if not inside or (published and not outside) or inside[0] < 1:
-        notes.record_difference(path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}")
+        notes.record_error(path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}")
         return []
     if max(len(inside), len(outside or ())) > limits.PORT_RANGE.most:
         notes.record_difference(
@@ -78,14 +78,11 @@ def _expand_port_entry(
     try:
         address = normalize_bind_address(host.strip("[]")) if host else ""
     except ValueError:
-        # Without an address the port would be open on all of them, which the file does not ask for.
-        notes.record_difference(
-            path, item.mark, f"{host[:60]!r} is no address: the port is not opened", "such as 127.0.0.1"
-        )
+        notes.record_error(path, item.mark, f"{host[:60]!r} is no address", "such as 127.0.0.1")
         return []
     if outside and len(outside) != len(inside):
         if len(inside) != 1:
-            notes.record_difference(
+            notes.record_error(
                 path, item.mark, "the two ranges differ in length", "give both the same length"
             )
             return []

@@ -52,7 +52,7 @@ def read_restarts(service: ComposeSection, deploy: ComposeSection | None) -> Com
         if match[2]:
             restarts.max = int(match[2])
     elif text:
-        service.record_difference(
+        service.record_error(
             "restart", f"{text[:40]!r} is no policy", "no, always, on-failure[:n] or unless-stopped"
         )
     policy = deploy.read_section("restart_policy") if deploy else None
@@ -68,21 +68,19 @@ def _apply_deploy_policy(policy: ComposeSection, restarts: ComposeRestartPolicy)
     if condition in _CONDITIONS:
         restarts.policy = _CONDITIONS[condition]
     else:
-        policy.record_difference(
-            "condition", f"{condition[:40]!r} is no condition", "none, on-failure or any"
-        )
+        policy.record_error("condition", f"{condition[:40]!r} is no condition", "none, on-failure or any")
     attempts = policy.read_text("max_attempts")
     if attempts.isascii() and attempts.isdigit():
         restarts.max = int(attempts[:9])
     elif attempts:
-        policy.record_difference("max_attempts", f"{attempts[:20]!r} is no number")
+        policy.record_error("max_attempts", f"{attempts[:20]!r} is no number")
     for key, ours in (("delay", "backoff"), ("window", "within")):
         text = policy.read_text(key)
         if not text or text in ("0", "0s"):
             continue
         length = parse_compose_duration_ns(text)
         if not length:
-            policy.record_difference(key, f"{text[:40]!r} is no duration", "such as 5s")
+            policy.record_error(key, f"{text[:40]!r} is no duration", "such as 5s")
             continue
         restarts.timings[ours] = text
         if ours == "backoff" and length > 60 * 10**9:

@@ -71,8 +71,10 @@ def read_sizing(service: ComposeSection, deploy: ComposeSection | None) -> Sizin
     _add_gpus_field(service, sizing)
     runtime = service.read_text("runtime")
     if runtime not in ("", "runc", "nvidia"):
-        service.record_difference(
-            "runtime", f"the runtime {runtime[:40]}: the engine's usual one runs the service"
+        service.record_error(
+            "runtime",
+            f"no machine offers the runtime {runtime[:40]}",
+            "leave it out, if the usual isolation is enough",
         )
     if runtime == "nvidia" and not sizing.gpus:
         # So files asked for GPUs before `devices`.
@@ -95,7 +97,7 @@ def _read_first_amount(*places: tuple[ComposeSection | None, str, Any]) -> str:
             continue
         value = read(text)
         if value is None:
-            part.record_difference(key, f"{text[:40]!r} is no valid amount", "such as 0.5 or 512M")
+            part.record_error(key, f"{text[:40]!r} is no valid amount", "such as 0.5 or 512M")
         elif not chosen:
             chosen = value
         elif value != chosen:
@@ -134,7 +136,7 @@ def read_shm_size(part: ComposeSection) -> dict[str, int]:
     if amount := parse_binary_size(text):
         return {"shm_size": amount}
     if text not in ("", "0"):
-        part.record_difference("shm_size", f"{text[:40]!r} is no size", "such as 512m")
+        part.record_error("shm_size", f"{text[:40]!r} is no size", "such as 512m")
     return {}
 
 
@@ -147,7 +149,7 @@ def _add_reserved_devices(reserved: ComposeSection, sizing: Sizing) -> None:
     for path, item in reserved.read_list("devices"):
         device = ComposeSection(reserved.notes, path, item) if isinstance(item, Mapping) else None
         if device is None:
-            reserved.notes.record_difference(path, item.mark, "no device that can be read")
+            reserved.notes.record_error(path, item.mark, "no device that can be read")
         else:
             _add_gpu_device(device, sizing)
 

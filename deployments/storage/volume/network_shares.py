@@ -1,6 +1,6 @@
-"""Refuses the NFS and CIFS volumes of compose files, which no node mounts.
+"""Refuses the volumes of compose files that need a driver or a share such as NFS, which no node mounts.
 
-Releases up to 0.4 put a local volume in their place. Work that has such a volume keeps it, because its data is there.
+Earlier releases put a local volume in their place. Work that has such a volume keeps it, because its data is there.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def require_no_new_network_shares(ensemble: Ensemble, earlier: Iterable[Ensemble
             return
     raise Refusal(
         "network_volume",
-        f"volume {', '.join(sorted(shares))}: `driver_opts` asks for an NFS or CIFS share, which no machine mounts",
+        f"volume {', '.join(sorted(shares))}: no machine mounts the share that `driver` or `driver_opts` asks for",
         status=422,
         hint=MOUNT_SHARE_ON_HOST,
     )

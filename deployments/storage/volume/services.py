@@ -7,7 +7,7 @@ same place, the new one uses that volume again.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from django.db.models import QuerySet
@@ -20,6 +20,7 @@ from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.document import deserialize_volumes
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
+from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 
 # The number of earlier allocations of the same name that are compared.
 HISTORY_DEPTH = 50
@@ -102,6 +103,16 @@ def _is_same_project(services: Mapping[str, str], ensemble: Ensemble) -> bool:
 def list_unfinished_by_name(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return the owner's deployments of this name that neither have ended nor are being stopped, the newest first."""
     return Deployment.objects.filter(IN_SERVICE, owner=owner, name=name, site="").order_by("-created_at")
+
+
+def require_no_new_shared_writers(ensemble: Ensemble, earlier: Iterable[Ensemble] = ()) -> None:
+    """Raise Refusal if replicas would write to one volume, unless they did so in one of the `earlier` versions."""
+    problems = list_shared_writer_warnings(ensemble)
+    for version in earlier if problems else ():
+        accepted = list_shared_writer_warnings(version)
+        problems = [problem for problem in problems if problem not in accepted]
+    if problems:
+        raise Refusal("second_writer", problems[0].message, status=409, hint=problems[0].hint)
 
 
 def require_single_writer(

@@ -99,8 +99,6 @@ def print_change_plan(session: Session, plan: answers.ChangePlanResponse, option
     """Print the plan of a change. It is the result of a dry run, which ends here."""
     if not options.dry_run:
         session.output.log("\n".join(format_change_plan(plan)))
-        if plan.get("SecondWriter") and not options.yes:
-            confirm("Let the replicas write to one volume?", code="second_writer")
         confirm_discarding_files(session, plan.get("DiscardsUnchanged", ()), yes=options.yes)
         return
     session.show(plan, "\n".join(format_change_plan(plan)))

@@ -50,7 +50,7 @@ def _read_dependency(dependencies: ComposeSection, name: str, *, follows: bool) 
     condition = entry.read_text("condition") or "service_started"
     if condition not in CONDITIONS:
         hint = f"one of: {', '.join(CONDITIONS)}"
-        entry.record_difference("condition", f"the condition {condition[:40]!r} is none of compose's", hint)
+        entry.record_error("condition", f"the condition {condition[:40]!r} is none of compose's", hint)
     if entry.read_flag("restart") and not follows:
         entry.record_difference(
             "restart", "restarting with the other service: write `failure_recovery: rest_for_one`"

@@ -108,7 +108,7 @@ class LocalFiles:
         """Return a file with this content in the form of the ensemble. `source` is the file that has it here."""
         self.left -= len(text.encode(errors="replace"))
         if self.left < 0:
-            self.notes.record_difference(
+            self.notes.record_error(
                 path, mark, f"{target[:80]}: {limits.PROJECT_TEXTS.exceeded_message}", "use a volume"
             )
             return []
@@ -191,7 +191,7 @@ class LocalFiles:
                 name = row.text if isinstance(row, Scalar) else reference.read_text("source")
                 place = posixpath.join(folder, reference.read_text("target") or name)
                 if (kind, name) not in self.shared:
-                    self.notes.record_difference(path, row.mark, f"there is no {name[:60]!r} in `{kind}`")
+                    self.notes.record_error(path, row.mark, f"there is no {name[:60]!r} in `{kind}`")
                 entries += self._build_file_entries(self.shared.get((kind, name)) or {}, place, reference)
                 reference.report_unread_fields()
         return entries

@@ -9,9 +9,10 @@ from deployments.spec.ensemble.fields.volumes import is_subpath
 from deployments.spec.ensemble.problems import SourcePosition
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.spec.formats.entries import PATH_MAX
-from deployments.spec.translate.notes import ComposeSection, TranslationNotes
+from deployments.spec.translate.notes import EXTENSION_KEY, ComposeSection, TranslationNotes
 
 _FREE_OPTIONS = frozenset({"rw", "ro", "nocopy", "consistent", "cached", "delegated", "rprivate", ""})
+_PROPAGATION_OPTIONS = frozenset({"private", "shared", "rshared", "slave", "rslave"})
 _UNLABELLED = "host paths keep their SELinux labels, and the machine labels its own folders"
 
 
@@ -27,6 +28,8 @@ class ComposeMount:
     read_only: bool = False
     subpath: str = ""
     nocopy: bool = False
+    shared: bool = False
+    tmpfs_options: tuple[str, ...] = ()
 
     @property
     def is_relative(self) -> bool:
@@ -44,7 +47,7 @@ def read_compose_mount(notes: TranslationNotes, path: str, item: Tree) -> Compos
     if row is None:
         return None
     if not row.target.startswith("/") or len(row.target) > PATH_MAX:
-        notes.record_difference(
+        notes.record_error(
             path, row.mark, f"{row.target[:60]!r} is no absolute path inside", "begin it with /"
         )
         return None
@@ -71,10 +74,21 @@ def _read_long_form(part: ComposeSection) -> ComposeMount:
         if bind.read_text("selinux"):
             bind.record_difference("selinux", _UNLABELLED)
         bind.report_unread_fields()
+    if tmpfs := part.read_section("tmpfs"):
+        row = replace(row, tmpfs_options=_read_tmpfs_options(tmpfs))
+    if own := part.read_section(EXTENSION_KEY):
+        row = replace(row, shared=own.read_flag("shared"))
+        own.report_unread_fields(known_fields=frozenset({"shared"}))
     part.take("consistency")  # it has no effect on Linux
-    part.take("tmpfs")  # the whole mount is listed
     part.report_unread_fields()
     return row
+
+
+def _read_tmpfs_options(tmpfs: ComposeSection) -> tuple[str, ...]:
+    """Return the size as an option of a service's `tmpfs`."""
+    size = tmpfs.read_text("size").lower().removesuffix("b")
+    tmpfs.report_unread_fields()
+    return (f"size={size}",) if size else ()
 
 
 def _read_subpath(volume: ComposeSection) -> str:
@@ -91,7 +105,7 @@ def _read_subpath(volume: ComposeSection) -> str:
 def _read_short_form(notes: TranslationNotes, path: str, item: Tree) -> ComposeMount | None:
     pieces = item.text.split(":") if isinstance(item, Scalar) and item.text else []
     if not 0 < len(pieces) <= 3:
-        notes.record_difference(
+        notes.record_error(
             path, item.mark, "no volume that can be read", "such as data:/data or data:/data:ro"
         )
         return None
@@ -101,8 +115,10 @@ def _read_short_form(notes: TranslationNotes, path: str, item: Tree) -> ComposeM
     for option in options:
         if option in ("z", "Z"):
             notes.record_difference(path, item.mark, f"the option {option}: {_UNLABELLED}")
-        elif option not in _FREE_OPTIONS:
-            notes.record_difference(path, item.mark, f"the option {option[:40]}")
+        elif option in _PROPAGATION_OPTIONS:
+            notes.record_difference(path, item.mark, f"the option {option}")
+        elif option not in _FREE_OPTIONS:  # a misspelt `ro` would let the service write
+            notes.record_error(path, item.mark, f"{option[:40]!r} is no option of a mount", "such as ro")
     if len(source) == 1 and source.isalpha():
         message = f"{source} is the name of a volume here; compose takes it for a drive of Windows"
         notes.record_difference(path, item.mark, message, "write a longer name, or a relative folder")

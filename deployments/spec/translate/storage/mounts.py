@@ -29,7 +29,7 @@ from deployments.spec.translate.storage.writable_folders import WritableFolders
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
 _INVALID_CHARACTERS = re.compile(r"[^A-Za-z0-9_.-]+")
-_NETWORK_TYPES = frozenset({"nfs", "nfs3", "nfs4", "cifs", "smb", "smb3", "smbfs"})
+TMPFS = "tmpfs"
 
 
 @dataclass(slots=True)
@@ -120,7 +120,7 @@ class VolumeSources:
             )
         driver = definition.read_text("driver")
         if driver and driver != "local":
-            definition.record_difference("driver", f"the driver {driver[:40]}: a local volume stands for it")
+            self._record_foreign_storage(name, definition, "driver", f"the driver {driver[:40]}")
         options = definition.read_section("driver_opts")
         if options is not None:
             device = options.read_text("device")
@@ -131,15 +131,8 @@ class VolumeSources:
                     f"the folder {device[:80]} is the host's: the machine's owner must allow it",
                     "or leave driver_opts out for a volume in the owner's folder",
                 )
-            elif (kind := options.read_text("type").lower()) in _NETWORK_TYPES:
-                # Only the site knows whether the deployment exists already, so the refusal is left to it.
-                self.network_shares.append(self.declared[name])
-                definition.record_difference(
-                    "driver_opts",
-                    f"the {kind} share is not mounted: a new deployment is refused, "
-                    "and an existing one keeps its local volume",
-                    MOUNT_SHARE_ON_HOST,
-                )
+            elif (kind := options.read_text("type").lower()) not in ("", "none", TMPFS):
+                self._record_foreign_storage(name, definition, "driver_opts", f"the {kind[:40]} share")
             else:
                 definition.record_difference("driver_opts", "a local volume without options stands for it")
         if own := definition.read_section(EXTENSION_KEY):
@@ -147,6 +140,12 @@ class VolumeSources:
                 self.shared.add(self.declared[name])
             own.report_unread_fields(known_fields=frozenset({"shared"}))
         definition.report_unread_fields(known_fields=compose_fields.VOLUME)
+
+    def _record_foreign_storage(self, name: str, definition: ComposeSection, key: str, storage: str) -> None:
+        """Note a volume that no machine can mount. Only the site knows whether the deployment is new, so it refuses."""
+        self.network_shares.append(self.declared[name])
+        message = f"{storage} is not mounted: a new deployment is refused, and an existing one keeps its local volume"
+        definition.record_difference(key, message, MOUNT_SHARE_ON_HOST)
 
 
 def sanitize_volume_name(text: str) -> str:
@@ -186,15 +185,13 @@ def expand_volumes_from(
         name, _, mode = row.text.partition(":") if isinstance(row, Scalar) else ("", "", "")
         other = services.get(name)
         if other is None:
-            notes.record_difference(
-                where, row.mark, f"the volumes of {name[:60]!r}, which is no service here"
-            )
+            notes.record_error(where, row.mark, f"the volumes of {name[:60]!r}, which is no service here")
             continue
         for _, item in ComposeSection(notes, "", other).read_list("volumes"):
             notes.charge_repeated_tree(item, where, row.mark)
             if _is_unnamed(item):
-                what = f"sharing {get_mount_target(item)[:60]} with {name[:60]}: each has a volume of its own there"
-                notes.record_difference(where, row.mark, what, "give the volume a name")
+                what = f"{get_mount_target(item)[:60]} of {name[:60]} cannot be shared, because its volume has no name"
+                notes.record_error(where, row.mark, what, "give the volume a name")
             elif isinstance(item, Scalar) and mode == "ro":
                 pieces = item.text.split(":")
                 text = ":".join([*pieces[:2], ",".join([*pieces[2:], "ro"])])
@@ -260,10 +257,12 @@ def read_mounts(
         local_files, sources.written, machine, rows, closed, sources.resolve_folder_volume
     )
     relative.files += local_files.read_service_files(service)
-    volumes, unnamed = relative.volumes, []
+    volumes, unnamed, in_memory = relative.volumes, [], service.read_texts(TMPFS)
     for row in rows.values():
         if row.is_relative:
             relative.add(row)
+        elif row.kind == TMPFS:
+            in_memory.append(_format_tmpfs_entry(row))
         elif row.kind == "volume" and not row.source:
             unnamed += _check_unnamed_volume(row, notes)
         elif source := _resolve_source(row, sources):
@@ -274,7 +273,13 @@ def read_mounts(
         if volume["src"] in sources.shared:
             volume["shared"] = True
     files = list({file["path"]: file for file in relative.files}.values())
-    return volumes, {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
+    fields = ((FILES, files), (UNNAMED, unnamed), (TMPFS, in_memory))
+    return volumes, {key: value for key, value in fields if value}
+
+
+def _format_tmpfs_entry(row: ComposeMount) -> str:
+    options = ("ro", *row.tmpfs_options) if row.read_only else row.tmpfs_options
+    return f"{row.target}:{','.join(options)}" if options else row.target
 
 
 def _read_mounts_by_target(service: ComposeSection) -> dict[str, ComposeMount]:
@@ -297,14 +302,12 @@ def _check_unnamed_volume(row: ComposeMount, notes: TranslationNotes) -> list[st
             )
     if VOLUME_PATH.fullmatch(row.target):
         return [row.target]
-    notes.record_difference(
-        row.path, row.mark, f"no volume can be at {row.target[:60]!r}", "mount it elsewhere"
-    )
+    notes.record_error(row.path, row.mark, f"no volume can be at {row.target[:60]!r}", "mount it elsewhere")
     return []
 
 
 def _build_volume(row: ComposeMount, source: str) -> dict[str, Any]:
-    options: dict[str, object] = {"read_only": row.read_only}
+    options: dict[str, object] = {"read_only": row.read_only, "shared": row.shared}
     subpath = row.subpath if row.kind == "volume" else ""
     if source.startswith("/"):
         source = posixpath.join(source, subpath) if subpath else source
@@ -320,8 +323,8 @@ def _resolve_source(mount: ComposeMount, sources: VolumeSources) -> str | None:
     if mount.kind == "volume":
         return sources.resolve_named_volume(mount.source)
     if mount.kind != "bind":
-        notes.record_difference(
-            path, mark, f"{mount.kind[:20]} mounts: the container's own disk takes its place"
+        notes.record_error(
+            path, mark, f"no machine has mounts of the type {mount.kind[:20]}", "use volume, bind or tmpfs"
         )
         return None
     if is_engine_socket(mount.source):

@@ -123,7 +123,12 @@ class RelativeMounts:
     def _add_volume(self, row: ComposeMount, holder: RelatedFolder) -> bool:
         """Mount the volume of a folder, and say whether it begins with files."""
         folder = holder.source.rstrip("/") or "."
-        options = {"read_only": row.read_only, "subpath": holder.between, "stands_for": folder}
+        options = {
+            "read_only": row.read_only,
+            "subpath": holder.between,
+            "stands_for": folder,
+            "shared": row.shared,
+        }
         volume = {"type": "local", "src": self.name(holder.source), "mount_destination": row.target}
         self.volumes.append(volume | {key: value for key, value in options.items() if value})
         if digest := self.carried.pack_path(holder.source):

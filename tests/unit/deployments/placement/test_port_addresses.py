@@ -60,9 +60,9 @@ def test_a_compose_port_listens_where_the_file_says(port: str, expected: tuple[s
     assert compose(port) == ([expected], [])
 
 
-def test_port_with_an_invalid_address_is_not_opened() -> None:
-    ports, lost = compose("inside:5432:5432")
-    assert ports == [] and "not opened" in lost[0]
+def test_port_with_an_invalid_address_is_refused() -> None:
+    (error,) = translate_compose("services: {db: {image: a, ports: ['inside:5432:5432']}}").errors
+    assert error.message == "'inside' is no address"
 
 
 @given(st.ip_addresses().filter(lambda found: not found.is_unspecified), st.integers(0, 65_535))

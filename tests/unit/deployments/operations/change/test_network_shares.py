@@ -38,13 +38,14 @@ def translate_as_release_0_4() -> str:
         ("nfs", "new", {}),
         ("cifs", "new", {"Replace": True}),
         ("nfs4", "schedule/set", {"When": "0 3 * * *"}),
+        ("fuse.sshfs", "new", {}),
         ("nfs", "run", {"Service": "web"}),
     ],
 )
 def test_new_work_with_a_network_share_is_refused_with_an_alternative(
     scene: Scene, kind, behavior, fields
 ) -> None:
-    with pytest.raises(Refusal, match=r"shop_media.*NFS or CIFS") as refusal:
+    with pytest.raises(Refusal, match=r"shop_media.*no machine mounts") as refusal:
         scene.ask(behavior, Ensemble=translate_project(kind=kind), **fields)
     assert "allow host_paths" in refusal.value.hint
     assert not Deployment.objects.exists()
@@ -53,7 +54,7 @@ def test_new_work_with_a_network_share_is_refused_with_an_alternative(
 def test_share_is_refused_only_once_a_service_mounts_it(scene: Scene) -> None:
     scene.ask("new", Ensemble=translate_project(mounted="local"))
     run_until_settled(Deployment.objects.get())
-    with pytest.raises(Refusal, match="NFS or CIFS"):
+    with pytest.raises(Refusal, match="no machine mounts"):
         scene.ask("update", EnsembleID="shop", Ensemble=translate_project())
 
 
@@ -77,3 +78,9 @@ def test_existing_schedule_with_a_share_can_be_changed(scene: Scene) -> None:
     scene.ask("schedule/set", Ensemble=translate_as_release_0_4(), When="0 3 * * *")
     answer = scene.ask("schedule/set", Ensemble=translate_project(2), When="0 3 * * *", Replace=True)
     assert not answer["Created"]
+
+
+def test_volume_with_a_driver_is_refused_instead_of_stored_on_the_machine(scene: Scene) -> None:
+    text = "name: shop\nservices: {web: {image: web, volumes: ['media:/data']}}\nvolumes: {media: {driver: rclone}}"
+    with pytest.raises(Refusal, match=r"shop_media.*no machine mounts"):
+        scene.ask("new", Ensemble=text)

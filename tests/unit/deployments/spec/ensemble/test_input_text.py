@@ -167,8 +167,8 @@ def test_folder_is_listed_completely_or_not_at_all(tmp_path: Path) -> None:
         "extra_hosts: {db: {address: 10.0.0.1}}",
     ],
 )
-def test_compose_item_in_the_wrong_form_is_reported(member: str) -> None:
-    (note,) = translate_compose(f"services: {{a: {{image: x, {member}}}}}").not_carried
+def test_compose_item_in_the_wrong_form_is_refused(member: str) -> None:
+    (note,) = translate_compose(f"services: {{a: {{image: x, {member}}}}}").errors
     assert note.path.startswith(f"services.a.{member.partition(':')[0]}")
 
 

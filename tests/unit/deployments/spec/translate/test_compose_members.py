@@ -115,7 +115,7 @@ MAPS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     f"{S}.volumes[]": (
         {"type": "volume", "source": "data", "target": "/x"},
         {
-            "type": "image", "source": "other", "target": "/y", "read_only": True, "consistency": "cached",
+            "type": "tmpfs", "source": "other", "target": "/y", "read_only": True, "consistency": "cached",
             "image": {"subpath": "x"},
         },
     ),
@@ -278,8 +278,6 @@ def web(members: str, root: str = "") -> Translation:
 @pytest.mark.parametrize(
     ("members", "path"),
     [
-        ("runtime: runsc", "runtime"),
-        ("runtime: runsc, gpus: [{count: 1}]", "runtime"),
         ("uts: other", "uts"),
         ("userns_mode: keep-id", "userns_mode"),
         ("cgroup: private", "cgroup"),
@@ -370,3 +368,34 @@ def test_scale_sets_the_number_of_replicas() -> None:
 )
 def test_generalized_path_contains_no_service_or_volume_names(path: str, general: str) -> None:
     assert generalize_path(path) == general
+
+
+@pytest.mark.parametrize(
+    "member",
+    [
+        "runtime: runsc",
+        "volumes: ['data:var/lib/data']",
+        "volumes: ['data:/data:readonly']",
+        "volumes: {data: /data}",
+        "volumes: [{type: image, source: b, target: /x}]",
+        "volumes: [/dev/shm]",
+        "volumes_from: [missing]",
+        "depends_on: [missing]",
+        "secrets: [missing]",
+        "ports: ['80:http']",
+        "environment: {A: [1]}",
+        "mem_limit: 2 gigs",
+        "restart: unless_stopped",
+        "healthcheck: {test: [curl, localhost]}",
+        "stop_grace_period: long",
+    ],
+)
+def test_value_that_the_service_would_run_without_is_an_error(member: str) -> None:
+    (error,) = translate_compose(f"services: {{web: {{image: a, {member}}}}}").errors
+    assert error.path.startswith(f"services.web.{member.partition(':')[0]}")
+
+
+def test_tmpfs_mount_stays_in_memory() -> None:
+    done = web("tmpfs: /run, volumes: [{type: tmpfs, target: /keys, tmpfs: {size: 64MB}}]")
+    assert done.ensemble.allocations["web"].workload.tmpfs == ("/run", "/keys:size=64m")
+    assert not done.not_carried
