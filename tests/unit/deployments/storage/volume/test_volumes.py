@@ -122,7 +122,7 @@ def allowed(place: Place) -> list[str]:
     found = []
     for verb, more in (("info", {}), ("files", {"Files": "look"}), ("delete", {})):
         try:
-            place.ask(place.bob, verb, Name="shared", **more)
+            place.ask(place.bob, verb, Name="alice/shared", **more)
             found.append(verb)
         except Refusal as refusal:
             assert refusal.code in ("not_authorized", "not_found")
