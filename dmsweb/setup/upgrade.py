@@ -83,12 +83,17 @@ def _back_up_databases(folder: Path, progress: Callable[[str], None]) -> None:
         dump_databases(draft)
         (draft / UNFINISHED).write_text(before)
     except (Refusal, OSError) as error:
-        # Often the server is newer than this machine's pg_dump. Such a site must still be able to upgrade.
         shutil.rmtree(draft, ignore_errors=True)
-        older = f"; {folder} still has the copy from before an earlier upgrade" if folder.exists() else ""
-        progress(
-            f"going on without a copy: {error.detail_with_hint if isinstance(error, Refusal) else error}{older}"
+        cause, hint = (
+            (error.detail, error.hint)
+            if isinstance(error, Refusal)
+            else (error, f"free space in {folder.parent}")
         )
-    else:
-        shutil.rmtree(folder, ignore_errors=True)
-        draft.rename(folder)
+        raise Refusal(
+            "no_safety_copy",
+            f"nothing is upgraded, because the databases cannot be copied first: {cause}",
+            status=500,
+            hint=hint,
+        ) from None
+    shutil.rmtree(folder, ignore_errors=True)
+    draft.rename(folder)

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import site_data
 from dmsweb.setup import upgrade
 
@@ -21,17 +22,16 @@ def folder(tmp_path):
     return earlier
 
 
-def test_failed_backup_copy_keeps_the_earlier_one_and_reports_it(folder, monkeypatch):
+def test_failed_backup_copy_keeps_the_earlier_one_and_stops_the_upgrade(folder, monkeypatch):
     def full(into):
         (into / "dms.sqlite3").write_text("ha")
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(upgrade, "dump_databases", full)
-    said = []
-    upgrade._back_up_databases(folder, said.append)
+    with pytest.raises(Refusal, match=r"nothing is upgraded.*No space left"):
+        upgrade._back_up_databases(folder, lambda text: None)
     assert list(folder.parent.iterdir()) == [folder]
     assert (folder / "dms.sqlite3").read_text() == "earlier"
-    assert "No space left" in said[-1] and "before an earlier upgrade" in said[-1]
 
 
 def test_complete_backup_copy_replaces_the_earlier_one(folder, monkeypatch):
