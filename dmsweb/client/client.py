@@ -389,6 +389,7 @@ class Client:
         volume: str,
         *,
         delete: bool = False,
+        overwrite: bool = False,
         exclude: str | Iterable[str] = (),
         include: StrPath | Iterable[StrPath] = (),
         checksum: bool = False,
@@ -399,12 +400,14 @@ class Client:
         """Copy what differs from a folder to the volume `NAME` or `NAME:/PATH`, which is created if it is missing.
 
         `delete` also deletes the files that only the volume has. `owner` is the user id and the group id of the files.
+        A file that is newer in the volume is replaced only with `overwrite` or `delete`.
         A folder with credentials is refused, unless `include` or `exclude` names them.
         """
         result = sync_volume(
             self._session,
             _build_endpoints(arguments.require_folder(folder), volume, uploads=True),
             delete=delete,
+            overwrite=overwrite,
             exclude=list_texts("exclude", exclude),
             include=list_texts("include", include),
             checksum=checksum,
@@ -421,6 +424,7 @@ class Client:
         folder: StrPath,
         *,
         delete: bool = False,
+        overwrite: bool = False,
         exclude: str | Iterable[str] = (),
         checksum: bool = False,
         dry_run: bool = False,
@@ -428,7 +432,8 @@ class Client:
     ) -> SyncResult:
         """Copy what differs from the volume `NAME` or `NAME:/PATH` to a folder, which is created if it is missing.
 
-        `delete` also deletes the files that only the folder has.
+        `delete` also deletes the files that only the folder has. A file that is newer in the folder is replaced only
+        with `overwrite` or `delete`.
         """
         if not os.fspath(folder):
             raise InvalidArgument("the folder's name is empty; '.' is the working directory")
@@ -436,6 +441,7 @@ class Client:
             self._session,
             _build_endpoints(Path(folder).expanduser(), volume, uploads=False),
             delete=delete,
+            overwrite=overwrite,
             exclude=list_texts("exclude", exclude),
             checksum=checksum,
             dry_run=dry_run,

@@ -4,6 +4,7 @@ const line = document.getElementById("files-state");
 const ticket = JSON.parse(document.getElementById("files-ticket").textContent);
 const CHUNK = 524288;
 const BLOCK = 512;
+const NAMES_SHOWN = 10;
 const encoder = new TextEncoder();
 let busy = false;
 
@@ -164,11 +165,60 @@ async function selectInFolders(gathered) {
   };
 }
 
+// Returns the types of what a folder below the shown one has, by name.
+async function listFolder(folder) {
+  const types = new Map();
+  for (let offset = 0, total = 1; offset < total; ) {
+    const query = new URLSearchParams({ path: `${box.dataset.path}/${folder}`, offset, limit: 10000 });
+    const answer = await fetch(`${new URL("..", new URL(box.dataset.content, window.location))}?${query}`);
+    const facts = await answer.json();
+    if (!answer.ok) throw new Error(facts.detail);
+    for (const { name, type } of facts.entries) types.set(name, type);
+    offset += facts.entries.length;
+    total = facts.total;
+  }
+  return types;
+}
+
+// Returns the entries that would replace something. Only folders that both sides have are listed.
+async function findExisting(entries) {
+  const listings = new Map();
+  async function findType(path) {
+    const folder = path.slice(0, path.lastIndexOf("/") + 1);
+    if (!listings.has(folder)) {
+      const exists = !folder || (await findType(folder.slice(0, -1))) === "folder";
+      listings.set(folder, exists ? await listFolder(folder) : new Map());
+    }
+    return listings.get(folder).get(path.slice(folder.length));
+  }
+  const existing = new Set();
+  for (const entry of entries) {
+    if (entry.file && (await findType(entry.path))) existing.add(entry);
+  }
+  return existing;
+}
+
+// Returns the entries to send, after the person has decided about those that exist.
+async function askBeforeReplacing(entries) {
+  const existing = await findExisting(entries);
+  if (!existing.size) return entries;
+  const names = Array.from(existing, ({ path }) => path).slice(0, NAMES_SHOWN);
+  if (existing.size > NAMES_SHOWN) names.push(`and ${existing.size - NAMES_SHOWN} more`);
+  const dialog = document.getElementById("replace-dialog");
+  dialog.querySelector("ul").replaceChildren(...names.map((textContent) => Object.assign(document.createElement("li"), { textContent })));
+  dialog.returnValue = "";
+  dialog.showModal();
+  await new Promise((done) => { dialog.addEventListener("close", done, { once: true }); });
+  if (dialog.returnValue === "replace") return entries;
+  return dialog.returnValue === "skip" ? entries.filter((entry) => !existing.has(entry)) : [];
+}
+
 async function upload(gather) {
   if (busy) return;
   busy = true;
   try {
-    const { entries, notes } = await selectInFolders(await gather());
+    const { entries: selected, notes } = await selectInFolders(await gather());
+    const entries = await askBeforeReplacing(selected);
     if (!entries.length) return;
     show("Uploading", 0);
     await send(entries);

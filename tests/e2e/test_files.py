@@ -173,6 +173,24 @@ def test_browser_lists_uploads_and_deletes_files(
     with page.expect_download() as begun:
         page.get_by_role("link", name="Download up load").click()
     assert Path(begun.value.path()).read_bytes() == b"x" * 700_000
+    (tmp_path / "up load").write_text("second")
+    question = page.get_by_role("dialog", name="Replace existing files?")
+    files = f"/volumes/{volume['id']}/files/"
+    with make_rest_client(site, site.token) as http:
+        page.locator("#files-input").set_input_files(tmp_path / "up load")
+        expect(question).to_contain_text("up load")
+        question.get_by_role("button", name="Cancel").click()
+        assert http.put(files, params={"path": "/up load"}, content=b"third").json()["code"] == "exists"
+        assert len(http.get(f"{files}content/", params={"path": "/up load"}).content) == 700_000
+        page.locator("#files-input").set_input_files(tmp_path / "up load")
+        question.get_by_role("button", name="Replace them").click()
+        expect(page.get_by_role("row", name="up load")).to_contain_text("6 B")
+        assert (
+            http.put(files, params={"path": "/up load", "overwrite": "true"}, content=b"third").json()[
+                "replaced"
+            ]
+            == 1
+        )
     deep = tmp_path / "folder" / ("x" * 120) / "größe"
     deep.mkdir(parents=True)
     for number in range(3):
@@ -184,6 +202,12 @@ def test_browser_lists_uploads_and_deletes_files(
     assert cp(site, "files:/data/folder", str(tmp_path / "back")).returncode == 0
     (tmp_path / "folder" / ".env").unlink()
     assert subprocess.run(["diff", "-r", tmp_path / "folder", tmp_path / "back"]).returncode == 0
+    (deep / "0").write_text("edited")
+    (deep / "new").write_text("new")
+    page.locator("#files-folder").set_input_files(tmp_path / "folder")
+    expect(question.get_by_role("listitem")).to_have_count(3)
+    question.get_by_role("button", name="Skip them").click()
+    expect(page.get_by_text("größe/new is uploaded")).to_be_visible()
     made = "() => { const it = new DataTransfer(); it.items.add(new File(['x'], 'dropped')); return it; }"
     page.dispatch_event("#files", "drop", {"dataTransfer": page.evaluate_handle(made)})
     expect(page.get_by_role("link", name="dropped", exact=True)).to_be_visible()

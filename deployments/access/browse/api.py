@@ -47,10 +47,11 @@ class FileFacts(TypedDict, total=False):
 
 
 class Written(TypedDict, total=False):
-    """How many files and bytes have been written."""
+    """How many files and bytes have been written, and how many files were `replaced` by that."""
 
     files: int
     bytes: int
+    replaced: int
 
 
 class RawBodyParser(BaseParser):
@@ -95,7 +96,10 @@ class FilesMixin:
         )
 
     @extend_schema(
-        parameters=[PATH],
+        parameters=[
+            PATH,
+            OpenApiParameter("overwrite", bool, description="Replace the file of a volume if it exists."),
+        ],
         request={"application/octet-stream": OpenApiTypes.BINARY},
         responses={200: build_annotation_schema(Written)},
     )
@@ -106,6 +110,8 @@ class FilesMixin:
         folder, _, name = _read_path_param(request).rpartition("/")
         if not name:
             raise Refusal("invalid_request", "`path` must end with the name of the file")
+        if browser.volume and request.query_params.get("overwrite", "").lower() not in ("true", "1"):
+            _require_no_file(browser, f"{folder}/{name}")
         data = request.data.get("Content", b"") if isinstance(request.data, dict) else b""
         info = tarfile.TarInfo(name)
         info.size, info.mtime = len(data), int(time.time())
@@ -140,6 +146,16 @@ class FilesMixin:
             build_picture_response if request.query_params.get("show") else build_download_response
         )
         return build_response(self.get_file_browser(request, pk), _read_path_param(request))
+
+
+def _require_no_file(browser: FileBrowser, path: str) -> None:
+    try:
+        browser.run_operation("look", path, 0, 0)
+    except Refusal as refusal:
+        if refusal.code != "not_found":
+            raise
+    else:
+        raise Refusal("exists", f"{path} exists", status=409, hint="overwrite=true replaces it")
 
 
 def _read_path_param(request: Request) -> str:

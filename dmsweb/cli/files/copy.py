@@ -304,5 +304,6 @@ def _report_copy(session: Session, totals: dict[str, int], target: str, left_out
         session.output.print_json(totals)
     else:
         files = f"{totals['files']} file{'' if totals['files'] == 1 else 's'}"
-        session.output.log(f"copied {files} ({format_mebibytes(totals['bytes'])}) to {target}")
+        replaced = f", and replaced {totals['replaced']} there" if totals.get("replaced") else ""
+        session.output.log(f"copied {files} ({format_mebibytes(totals['bytes'])}) to {target}{replaced}")
     return int(bool(left_out))

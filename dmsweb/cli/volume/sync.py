@@ -51,6 +51,9 @@ def create(answer: answers.VolumeItem) -> str:
 @click.argument("target")
 @click.option("--delete", is_flag=True, help="Also delete the files that only the target has.")
 @click.option(
+    "--overwrite", is_flag=True, help="Also replace files that are newer at the target; --delete implies it."
+)
+@click.option(
     "--chown",
     default="",
     metavar="UID:GID",
@@ -72,6 +75,7 @@ def sync(
     source: str,
     target: str,
     delete: bool,
+    overwrite: bool,
     chown: str,
     exclude: tuple[str, ...],
     include: tuple[str, ...],
@@ -95,6 +99,7 @@ def sync(
             session,
             endpoints,
             delete=delete,
+            overwrite=overwrite,
             owner=owner,
             exclude=exclude,
             include=include,
@@ -142,6 +147,8 @@ def _parse_endpoints(source: str, target: str) -> SyncEndpoints:
 def _print_warnings(session: Session, result: SyncResult, *, uploads: bool) -> None:
     for text in result.left_out:
         session.output.log(f"left out: {text}")
+    if result.newer:
+        session.output.log("  hint: --overwrite replaces newer files, too")
     links = result.broken_links
     for text in links[:LINKS_SHOWN]:
         session.output.log(f"warning: the link {text}")

@@ -41,6 +41,7 @@ class SyncOptions(TypedDict):
     """The arguments that a sync and its dry run share."""
 
     delete: bool
+    overwrite: bool
     owner: tuple[int, int] | None
     checksum: bool
     exclusions: Exclusions
@@ -48,12 +49,16 @@ class SyncOptions(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class SyncResult:
-    """The outcome of a sync. Only a dry run lists its `changes`, each as an action and a path."""
+    """The outcome of a sync. Only a dry run lists its `changes`, each as an action and a path.
+
+    `newer` has the paths that were left out because the target has a later version.
+    """
 
     total_bytes: int
     sent_bytes: int
     deleted: int
     left_out: list[str]
+    newer: list[str]
     broken_links: list[str]
     changed_while_read: bool
     changes: list[tuple[str, str]]
@@ -64,6 +69,7 @@ def sync_volume(
     endpoints: SyncEndpoints,
     *,
     delete: bool = False,
+    overwrite: bool = False,
     owner: tuple[int, int] | None = None,
     exclude: Sequence[str] = (),
     include: Sequence[str] = (),
@@ -77,7 +83,9 @@ def sync_volume(
     exclusions = read_exclusions(
         session.output, folder, exclude, uploads=uploads, delete=delete, no_ignore=no_ignore, include=include
     )
-    options = SyncOptions(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
+    options = SyncOptions(
+        delete=delete, overwrite=overwrite, owner=owner, checksum=checksum, exclusions=exclusions
+    )
     selector = build_volume_selector(endpoints.name, None, Node=node)
     sent: list[int] = []
     changes: list[tuple[str, str]] = []
@@ -102,7 +110,11 @@ def sync_volume(
         total_bytes=run.stats.total_bytes,
         sent_bytes=run.stats.sent_bytes,
         deleted=run.deleted,
-        left_out=[f"{what} ({count})" for what, count in run.stats.left_out.items()],
+        left_out=[
+            *(f"{what} ({count})" for what, count in run.stats.left_out.items()),
+            *(f"{decode_path(path)}, which is newer at the target" for path in run.newer),
+        ],
+        newer=list(map(decode_path, run.newer)),
         broken_links=list(describe_broken_links(folder, links, exclusions.skipped)),
         changed_while_read=run.stats.unsteady,
         changes=changes,

@@ -32,7 +32,12 @@ from workers.executors.docker.rules.selinux import UNCONFINED
 from workers.executors.docker.streams import iter_frames
 from workers.executors.docker.terminal import STREAMS, is_pid_in_container, iter_socket_chunks
 from workers.images import base
-from workers.storage.browse.local_process import FileProcess, build_program_argument, build_program_source
+from workers.storage.browse.local_process import (
+    CLEANUP_S,
+    FileProcess,
+    build_program_argument,
+    build_program_source,
+)
 
 MOUNT_POINT = "/volumes"
 
@@ -67,6 +72,7 @@ def browse_container(engine: Engine, document: Container, command: ExecCommand) 
             **context,
         ),
         space_socket=command.space_socket,
+        is_upload=command.files == "unpack",
         # Without SYS_PTRACE, and with the engine's profile, /proc does not show another container's files.
         pid_mode=f"container:{document['Id']}",
         cap_add=capabilities,
@@ -87,6 +93,7 @@ def browse_host_folder(engine: Engine, folder: Path, command: ExecCommand) -> Te
         engine,
         build_program_argument(command, root=MOUNT_POINT),
         space_socket=command.space_socket,
+        is_upload=command.files == "unpack",
         binds={str(folder): {"bind": MOUNT_POINT, "mode": "rw"}},
     )
 
@@ -97,10 +104,18 @@ class SidecarTerminal:
     handle = ""
 
     def __init__(
-        self, engine: Engine, argument: str, source: str = "", *, space_socket: str = "", **host: Any
+        self,
+        engine: Engine,
+        argument: str,
+        source: str = "",
+        *,
+        space_socket: str = "",
+        is_upload: bool = False,
+        **host: Any,
     ) -> None:
         self._engine = engine
         self._closed = threading.Lock()
+        self._is_upload = is_upload
         source = source or build_program_source()
         host["security_opt"] = [*host.get("security_opt", ()), UNCONFINED]
         with engine.translate_errors("preparing to read files"):
@@ -179,4 +194,6 @@ class SidecarTerminal:
                 "ending the work on files", Cause.ENGINE_UNREACHABLE, passthrough=(APIError,)
             ),
         ):
+            if self._is_upload:
+                self._engine.client().stop(self._container, timeout=CLEANUP_S)
             self._engine.client().remove_container(self._container, force=True)

@@ -19,6 +19,8 @@ from workers.storage.browse.tree import CHUNK_BYTES
 
 PIPE_BYTES = 1 << 20
 STOP_TIMEOUT_S = 5.0
+# The time that an upload gets to remove its part file.
+CLEANUP_S = 2
 MODULES = tuple(
     f"browse.{name}"
     for name in (
@@ -120,6 +122,9 @@ class FileProcess:
 
     def close(self) -> None:
         """End the program. Its pipes then have an end, too, so a waiting `read` returns."""
+        self._process.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(CLEANUP_S)
         self._process.kill()
         self._process.wait(STOP_TIMEOUT_S)
         self.close_input()

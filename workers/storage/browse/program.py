@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
@@ -191,6 +192,8 @@ def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
     elif action == "pack":
         out.respond(*pack_tree_path(tree, path, out.report_omission, settle_s=sum(numbers) / 1000))
     elif action == "unpack":
+        # An exception lets the unpacker remove its part file.
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
         user = (numbers[0], numbers[1]) if numbers[1:] and "root" in document else None  # of a restored file
         out.respond(
             unpack_into_tree(

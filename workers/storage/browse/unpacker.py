@@ -7,8 +7,10 @@ bit, and gives further names only to files of the same archive. A file is whole 
 from __future__ import annotations
 
 import os
+import re
 import stat
 import tarfile
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -34,6 +36,9 @@ EXTENDED_HEADER_TYPES: Final = (b"x", b"X", b"g", b"L", b"K")
 DESCRIPTION_MAX_BYTES: Final = 1 << 16
 # A copy leaves a hundredth of a disk free, and at most so much.
 SPARE_MAX_BYTES: Final = 256 << 20
+# The name of a file until it is whole. One that has not grown for so long was left by a crash.
+PART_NAME: Final = re.compile(r"\.dms-[0-9a-f]{16}")
+PART_STALE_S: Final = 600
 
 # The most bytes to write, and what limits them.
 SpaceLimit = tuple[int, str]
@@ -104,7 +109,7 @@ class Unpacker:
         *,
         on_special_file: Callable[[str], None] | None = None,
     ) -> None:
-        self.files = self.bytes = 0
+        self.files = self.bytes = self.replaced = 0
         self._top = folder
         self._name = name
         self._rules = rules
@@ -116,6 +121,7 @@ class Unpacker:
         self._at: tuple[list[str], int] = ([], os.dup(folder))
         self._folders: list[tuple[str, int, int]] = []
         self._written: set[int] = set()
+        self._swept: set[int] = set()
 
     def unpack(self, archive: IO[bytes], on_progress: Callable[[int], None] = lambda count: None) -> None:
         """Read the archive to its end; `on_progress` hears the number of bytes of each chunk. Fault if it is broken."""
@@ -178,6 +184,7 @@ class Unpacker:
         """Make a file or link under a name of its own, and then give it the right one."""
         arrival = StagedFile(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
         self._rules.space.take_entry(arrival.folder, format_file_name(arrival.name))
+        self._remove_stale_parts(arrival.folder)
         left_over = True
         try:
             if info.isreg():
@@ -185,6 +192,7 @@ class Unpacker:
             elif reason := self._create_link(info, arrival, len(steps) - 1 - bool(self._name)):
                 self._leave_out(f"{format_file_name(arrival.path)} {reason}")
                 return
+            self.replaced += _exists(arrival.folder, arrival.name)
             os.rename(arrival.new, arrival.name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
             self.files += 1
             left_over = info.islnk()  # a rename to another name of the same file does nothing
@@ -192,6 +200,19 @@ class Unpacker:
             if left_over:
                 with suppress(FileNotFoundError):
                     os.unlink(arrival.new, dir_fd=arrival.folder)
+
+    def _remove_stale_parts(self, folder: int) -> None:
+        """Remove the part files that a killed upload has left in a folder, once for each folder."""
+        if (inode := os.fstat(folder).st_ino) in self._swept:
+            return
+        self._swept.add(inode)
+        with suppress(OSError), os.scandir(folder) as children:
+            for child in children:
+                if (
+                    PART_NAME.fullmatch(child.name)
+                    and time.time() - child.stat(follow_symlinks=False).st_ctime > PART_STALE_S
+                ):
+                    os.unlink(child.name, dir_fd=folder)
 
     def _retract_file(self, steps: list[str]) -> None:
         """Delete a file of this archive that its sender has found to be damaged. The sender says so itself."""
@@ -360,7 +381,8 @@ def unpack_into_tree(
         unpacker.unpack(archive, on_progress)
     finally:
         os.close(folder)
-    return {"files": unpacker.files, "bytes": unpacker.bytes}
+    totals = {"files": unpacker.files, "bytes": unpacker.bytes}
+    return totals | {"replaced": unpacker.replaced} if unpacker.replaced else totals
 
 
 def require_spare_disk(disk: os.statvfs_result, size: int, name: str) -> None:
@@ -375,6 +397,14 @@ def _read_mtime_ns(info: tarfile.TarInfo) -> int:
     """Return the time of an entry in nanoseconds, which `tarfile` would round."""
     exact = Decimal(info.pax_headers.get("mtime", info.mtime))
     return int(max(min(exact, Decimal(2**33)), Decimal(-(2**31))) * NS)
+
+
+def _exists(folder: int, name: str) -> bool:
+    try:
+        os.lstat(name, dir_fd=folder)
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def _is_folder(above: int, name: str) -> bool:

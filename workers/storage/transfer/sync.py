@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -12,8 +13,8 @@ from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.endpoint import EndpointGreeting, TransferEndpoint
 from workers.storage.transfer.equality import SizeAndTimeCheck
 from workers.storage.transfer.exclusions import NO_EXCLUSIONS, Exclusions
-from workers.storage.transfer.listing import VolumeEntry, format_volume_path
-from workers.storage.transfer.passes import EntryPair, PassStats, TransferPass
+from workers.storage.transfer.listing import PIECE_BYTES, VolumeEntry, format_volume_path
+from workers.storage.transfer.passes import BATCH_BYTES, EntryPair, PassStats, TransferPass, list_pieces
 from workers.storage.transfer.program import Receiver, Sender, map_endpoint_methods
 from workers.storage.transfer.writer import GrowthBudget
 
@@ -44,6 +45,9 @@ def _do_nothing() -> None:
 class SyncPass(TransferPass):
     """A pass that leaves alone what only the target has, unless it is to `delete` that.
 
+    A file that is newer at the target and differs has somebody's later work. It stays, unless the pass is to
+    `overwrite` or to `delete`.
+
     Numbers of users mean nothing between two computers. So what exists keeps its owner, and what is new gets that of
     the target's folder; `owner` replaces both.
 
@@ -58,6 +62,7 @@ class SyncPass(TransferPass):
         *,
         delete: bool,
         owner: tuple[int, int] | None,
+        overwrite: bool = False,
         checksum: bool = False,
         exclusions: Exclusions = NO_EXCLUSIONS,
     ) -> None:
@@ -65,7 +70,9 @@ class SyncPass(TransferPass):
         self._delete, self._owner, self._owners = delete, owner, target.hello.root
         self._exclusions = exclusions
         self._downloads = not isinstance(source, LocalEndpoint)
+        self._overwrite = overwrite or delete
         self.deleted = 0
+        self.newer: list[str] = []
         self.links: list[VolumeEntry] = []
         self._created_path = ""
         self._await_batch: Callable[[], object] = _do_nothing
@@ -126,11 +133,26 @@ class SyncPass(TransferPass):
                     f"on {self._target.name}, which only --delete replaces"
                 )
                 raise FileOperationError("in_the_way", text)
+            elif target_entry and not self._overwrite and self._has_later_work(source_entry, target_entry):
+                self.newer.append(source_entry.path)
             else:
                 if source_entry.kind == "link":
                     self.links.append(source_entry)
                 uid, gid = self._owner or ((target_entry or top).uid, (target_entry or top).gid)
                 yield source_entry._replace(uid=uid, gid=gid), target_entry
+
+    def _has_later_work(self, source: VolumeEntry, target: VolumeEntry) -> bool:
+        if target.kind != "file" or source.kind != "file" or target.mtime_ns <= source.mtime_ns:
+            return False
+        return source.size != target.size or self._content_differs(source, target)
+
+    def _content_differs(self, source: VolumeEntry, target: VolumeEntry) -> bool:
+        pieces = list_pieces(source, target)
+        while batch := list(itertools.islice(pieces, BATCH_BYTES // PIECE_BYTES)):
+            deltas, _ = self._read(batch)
+            if any(delta is None or delta.runs for delta in deltas):
+                return True
+        return False
 
 
 def _is_barred(entry: VolumeEntry) -> bool:

@@ -156,7 +156,12 @@ class TargetWriter:
                     Path(file).chmod(0o600)
             with open_regular_file(folder, name, os.O_RDWR) as handle:
                 before = _count_used_bytes(os.fstat(handle))
-                yield handle
+                try:
+                    yield handle
+                finally:
+                    # Until `finish`, this time tells the next sync that the file is no newer work of somebody else.
+                    with suppress(PermissionError):
+                        os.utime(handle, ns=(0, 0))
                 self._budget.record_growth(_count_used_bytes(os.fstat(handle)) - before)
 
     def resize(self, path: str, size: int) -> None:

@@ -21,6 +21,9 @@ from deployments.models import ResultsVersion
 from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
 from deployments.spec.formats.archives import make_root_renamer, open_chunk_stream
 from deployments.storage.results.reader import ResultsReader
+from tests.support.services import wait_for
+from workers.executors.docker.browse import browse_host_folder
+from workers.executors.docker.engine import Engine
 from workers.storage.browse.local_process import (
     FileProcess,
     build_program_argument,
@@ -170,7 +173,7 @@ def test_file_is_replaced_atomically_and_a_broken_archive_is_reported(tmp_path: 
     with pytest.raises(FileOperationError, match="kept does not fit: there is room for 5,004 bytes"):
         unpacked(tree(tmp_path), "/", io.BytesIO(whole), space=Space(5_004, "there is room for 5,004 bytes"))
     told = unpacked(tree(tmp_path), "/", io.BytesIO(whole))
-    assert told == {"files": 2, "bytes": 5_005}
+    assert told == {"files": 2, "bytes": 5_005, "replaced": 2}
     assert stat.S_IMODE((tmp_path / "kept").stat().st_mode) == 0o755
 
 
@@ -336,3 +339,40 @@ def test_file_swapped_after_its_check_is_not_opened(tmp_path: Path) -> None:
         os.mkfifo(tmp_path / "note")
         with pytest.raises(FileOperationError, match="is being changed"):
             place.open()
+
+
+def build_file_archive(name: str, content: bytes) -> bytes:
+    info = tarfile.TarInfo(name)
+    info.size = len(content)
+    return info.tobuf() + content + bytes(-len(content) % 512 + 1024)
+
+
+@pytest.mark.parametrize("runner", ["process", "container"])
+def test_closed_upload_leaves_no_part_file(
+    tmp_path: Path, runner: str, request: pytest.FixtureRequest
+) -> None:
+    (tmp_path / "rows").write_text("old")
+    command = ExecCommand(files="unpack", argv=("/",))
+    if runner == "container":
+        request.getfixturevalue("docker_client")
+        upload = browse_host_folder(Engine(), tmp_path, command)
+    else:
+        upload = FileProcess(build_program_argument(command, root=str(tmp_path)))
+    upload.write(build_file_archive("rows", bytes(4 << 20))[: 2 << 20])
+    wait_for(lambda: list(tmp_path.glob(".dms-*")), what="the part file", every_s=0.02)
+    upload.close()
+    assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("rows", "old")]
+
+
+def test_upload_counts_replaced_files_and_removes_stale_part_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    part = tmp_path / ".dms-0123456789abcdef"
+    for path in (part, tmp_path / ".dms-mine"):
+        path.touch()
+    archive = build_file_archive("rows", b"new")
+    assert unpacked(tree(tmp_path), "/", io.BytesIO(archive)) == {"files": 1, "bytes": 3}
+    assert part.exists()  # another upload may still be writing it
+    monkeypatch.setattr("workers.storage.browse.unpacker.PART_STALE_S", -1)
+    assert unpacked(tree(tmp_path), "/", io.BytesIO(archive))["replaced"] == 1
+    assert sorted(path.name for path in tmp_path.iterdir()) == [".dms-mine", "rows"]

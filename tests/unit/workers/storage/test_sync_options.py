@@ -15,6 +15,7 @@ from dmsweb.client.volumes.selection import describe_broken_links, read_exclusio
 from tests.support.require import require
 from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.dry_run import DryRun
+from workers.storage.transfer.passes import BATCH_BYTES
 from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
 pytestmark = pytest.mark.slow
@@ -160,3 +161,39 @@ def test_dangling_and_external_links_are_reported(folders):
         "d -> gone has no target in the folder",
         "e -> e has no target in the folder",
     ]
+
+
+def sync_without_delete(source, target, on_progress=lambda sent: None, **options):
+    with ExitStack() as stack:
+        ends = []
+        for folder in (source, target):
+            stack.callback(os.close, handle := os.open(folder, os.O_RDONLY))
+            ends.append(LocalEndpoint(handle, sends=folder == source))
+        run = SyncPass(*ends, on_progress, delete=False, owner=None, **options)
+        run.run(last=True, flush=False)
+    return run.newer
+
+
+def test_sync_keeps_later_work_at_the_target_unless_it_is_to_overwrite(folders):
+    source, target = folders
+    write_files(source, "edited", "grown", "older", "touched")
+    for name, text in {"edited": "2", "grown": "12", "touched": "1", "older": "0"}.items():
+        (target / name).write_text(text)
+    os.utime(target / "older", (0, 0))
+    assert sync_without_delete(source, target) == ["edited", "grown"]
+    assert read_tree(target) == {"edited": "2", "grown": "12", "older": "1", "touched": "1"}
+    assert sync_without_delete(source, target, overwrite=True) == []
+    assert read_tree(target) == read_tree(source)
+
+
+def test_file_of_an_interrupted_sync_is_not_taken_for_later_work(folders):
+    source, target = folders
+    write_files(source, "large", text="x" * (2 * BATCH_BYTES))
+
+    def interrupt(sent):
+        raise ConnectionError
+
+    with pytest.raises(ConnectionError):
+        sync_without_delete(source, target, interrupt)
+    assert sync_without_delete(source, target) == []
+    assert read_tree(target) == read_tree(source)
