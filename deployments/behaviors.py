@@ -36,7 +36,7 @@ from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
-from deployments.operations.change.replacement import resolve_new_deployment
+from deployments.operations.change.replacement import require_unchanged_files_kept, resolve_new_deployment
 from deployments.placement.consent.rules import Machines
 from deployments.placement.queue.services.queue import compute_queue_positions
 from deployments.remote.services.parts import retry_part_stops
@@ -98,6 +98,8 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         replaces=request.replace,
     )
     gate.require_owner_approval(work, agreed=request.agreed, queue=request.queue or bool(request.after))
+    if request.replace and call.impact and call.impact.ask_first:
+        require_unchanged_files_kept(call.invoker, request.name, work.ensemble)
     deployment = submit_deployment(
         owner=call.invoker,
         node=call.node,

@@ -75,6 +75,17 @@ AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/user/disable": (rights.find_role_needs,),
     "/dms/user/role": TOKENS,
 }
+# The needs whose loss is a loss of data, which a script has to confirm. A behavior called `delete` says that itself.
+DELETES: Final[dict[str, tuple[NeedFinder, ...]]] = {
+    "/dms/node/deployment/prune": (data.find_container_needs,),
+    "/dms/node/onboarding/offboard": (data.find_container_needs,),
+    "/dms/node/peers/end": (data.find_container_needs,),
+    "/dms/node/volume/assign": (data.find_volume_needs,),
+    "/dms/node/volume/copy": (data.find_volume_needs,),
+    "/dms/node/volume/dataset/withdraw": (data.find_dataset_needs,),
+    "/dms/node/volume/restore": (data.find_volume_needs,),
+    "/dms/node/workers/end": (data.find_container_needs,),
+}
 # These wait for registries and other sites, which no transaction may do. So they warn without asking first.
 WARN_ONLY: Final = (
     "/dms/node/deployment/update",
@@ -87,4 +98,8 @@ WARN_ONLY: Final = (
 def register_watches() -> None:
     """Let the dispatcher check these behaviors."""
     for path, finders in AT_RISK.items():
-        WATCHES[path] = ImpactWatch(partial(start_needs_watch, finders), can_roll_back=path not in WARN_ONLY)
+        WATCHES[path] = ImpactWatch(
+            partial(start_needs_watch, finders),
+            can_roll_back=path not in WARN_ONLY,
+            begin_data=partial(start_needs_watch, DELETES.get(path, ())),
+        )

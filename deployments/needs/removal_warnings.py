@@ -12,9 +12,10 @@ from deployments.needs.watch import describe_work, start_needs_watch
 from node.models import Node, Onboarding
 
 
-def preview_leaving(node: Node) -> list[str]:
+def preview_leaving(node: Node, *, data_only: bool = False) -> list[str]:
     """Return what work would lose if a machine left the site."""
-    if (recheck := start_needs_watch(MACHINE, get_site_identity())) is None:
+    finders = (find_container_needs,) if data_only else MACHINE
+    if (recheck := start_needs_watch(finders, get_site_identity())) is None:
         return []
     with transaction.atomic():
         Onboarding.objects.filter(node=node).delete()

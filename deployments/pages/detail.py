@@ -57,7 +57,6 @@ from deployments.statements.lists import split_reasons
 from deployments.storage.results.copies import find_offline_results
 from deployments.storage.results.retention import describe_unfetched_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
-from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.capability.rules.money import HourlyTotal
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
@@ -399,12 +398,11 @@ class DeploymentPage:
     @property
     def deletion(self) -> str:
         """The sentences that say what a deletion removes and what stays."""
-        lost = ", ".join(list_cascading_volumes(Deployment.objects.filter(pk=self.deployment.pk)))
         return (
             "This deletes its logs, results, versions and activity for good. "
-            "A short record stays: who ran what, where and when."
+            "Its volumes stay, and a short record of who ran what, where and when."
             f"{' What it wrote outside volumes is deleted, too.' if self.keeps_files else ''}"
-        ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
+        )
 
     @property
     def unfetched_results(self) -> str:

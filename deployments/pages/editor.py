@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment
 from deployments.spec.ensemble import parse_ensemble
-from deployments.submission.compose_file import translate_if_compose
+from deployments.submission.compose_file import translate_if_compose, translate_next_version
 
 
-def convert_to_ensemble_text(source: str, project: str = "") -> str:
+def convert_to_ensemble_text(source: str, deployment: Deployment | None = None) -> str:
     """Return the ensemble for a compose file, and other text as it is. Raises Refusal if the file is invalid."""
-    translation = translate_if_compose(source, project)
+    translation = translate_next_version(source, deployment) if deployment else translate_if_compose(source)
     if translation is None:
         return source
     if translation.text is None:

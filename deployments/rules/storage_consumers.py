@@ -15,6 +15,8 @@ class StorageConsumers:
     others: int = 0
     # The name of the deployment of each allocation, where it is known.
     deployments: dict[str, str] = field(default_factory=dict)
+    # The names, by id, of stopped deployments that would mount the volume again. They do not use it now.
+    stopped: dict[str, str] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self.allocations or self.containers or self.later or self.others)

@@ -10,6 +10,7 @@ from typing import Protocol
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Deployment
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble.parse import build_problems_refusal
@@ -20,7 +21,7 @@ from deployments.spec.translate import (
     load_variables_quietly,
     translate_compose,
 )
-from deployments.spec.translate.project.name import ProjectName
+from deployments.spec.translate.project.name import VARIABLE, ProjectName
 from deployments.storage.files.project_folder import UploadedFolder
 from deployments.storage.files.services import get_upload_store
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
@@ -77,6 +78,19 @@ def derive_project_name(deployment: Deployment) -> str:
     """Return the project name with which the next version of a deployment keeps its volumes."""
     stored: str = deployment.metadata.get("name", "")
     return deployment.name if stored in ("", ProjectName(deployment.name).normalized) else stored
+
+
+def translate_next_version(source: str, deployment: Deployment) -> Translation | None:
+    """Translate the text for a deployment that exists, if it is a compose file.
+
+    The name that its volumes have overrides the `name` of the file, as it did if `-p` gave it.
+    """
+    project = derive_project_name(deployment)
+    specs = load_version_ensemble(deployment.version_id).allocations.values()
+    has_volumes = any(mount.src.startswith(f"{project}_") for spec in specs for mount in spec.volumes)
+    if not has_volumes or find_compose_service_names(source) is None:
+        return translate_if_compose(source, project)
+    return translate_compose(source, environ={VARIABLE: project}, numbers=build_site_numbers())
 
 
 def parse_ensemble_or_compose(

@@ -259,7 +259,7 @@ class Job:
         raise WaitTimeout(self)
 
     def delete(self, *, stop: bool = False) -> None:
-        """Delete the ended job with its log and its results; with `stop`, stop it first. Named volumes stay."""
+        """Delete the ended job with its log and its results; with `stop`, stop it first. Its volumes stay."""
         if stop:
             # Nothing is stopped for somebody who may not delete it.
             self._session.call("/dms/node/deployment/delete", {"ID": self.id, "DryRun": True})

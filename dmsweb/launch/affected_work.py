@@ -17,6 +17,8 @@ from dmsweb.launch.hosts import membership
 
 ARGUMENTS: Final = ("-P", "-m", "dmsweb.launch.affected_work")
 PURGE: Final = "--purge"
+# Print only the warnings about data that is deleted.
+DATA_ONLY: Final = "--data-only"
 
 
 def read_warnings(child: CompletedProcess[str]) -> list[str]:
@@ -42,7 +44,10 @@ def main() -> None:
 
     node = find_own_node()
     leaves = Host.objects.exclude(node=node).exists() if membership.is_host(home) else joined is not None
-    warnings = preview_leaving(node) if leaves else preview_site_end(purge=PURGE in sys.argv)
+    if leaves:
+        warnings = preview_leaving(node, data_only=DATA_ONLY in sys.argv)
+    else:
+        warnings = [] if DATA_ONLY in sys.argv else preview_site_end(purge=PURGE in sys.argv)
     sys.stdout.write(json.dumps(warnings) + "\n")
 
 

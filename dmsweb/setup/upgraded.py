@@ -100,6 +100,9 @@ SIGNS: Final[Mapping[str, Sign]] = {
     "redundancy": partial(_list_matching_deployments, r'"redundancy": [1-9]'),
     "disputed_volumes": lambda _: Volume.objects.filter(disputed=True).values_list("name", flat=True),
     "shared_writers": _list_shared_writers,
+    "unnamed_volumes": lambda _: Volume.objects.exclude(deployment_name="").values_list(
+        "deployment_name", flat=True
+    ),
     "managers": _has_managers,
     "published": lambda at: (
         WebAddress.objects.filter(created_at__lt=at)

@@ -17,7 +17,7 @@ from django.db import transaction
 from capabilities import selectors
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.impact import AFFECTS_WORK, CONFIRM_HEADER, FIELD
+from node.actors.rules.impact import AFFECTS_WORK, CONFIRM_HEADER, DELETES_FIELD, FIELD
 
 logger = logging.getLogger(__name__)
 UNKNOWN: Final = "the site could not check which work needs this; its log has the cause"
@@ -30,10 +30,12 @@ class ImpactWatch:
     """The check of one behavior. `begin` returns None if no work needs anything that the behavior can take.
 
     A behavior that `can_roll_back` writes only rows before its commit, and waits for no other machine.
+    `begin_data` checks only the needs whose loss is a loss of data.
     """
 
     begin: Callable[[Identity], Recheck | None]
     can_roll_back: bool = True
+    begin_data: Callable[[Identity], Recheck | None] = lambda caller: None
 
 
 # By the paths of behaviors. `deployments` fills it when Django starts.
@@ -52,26 +54,33 @@ class Impact:
 def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator[None]:
     """Add to `impact` the warnings caused by the enclosed block, which performs the behavior `path`."""
     watch = WATCHES.get(path)
-    if impact is None or watch is None or (recheck := _start_watch(watch, caller)) is None:
+    if impact is None or watch is None or (recheck := _start_watch(watch.begin, caller)) is None:
         yield
         return
     needs_confirmation = impact.ask_first and watch.can_roll_back
+    recheck_data = _start_watch(watch.begin_data, caller) if needs_confirmation else None
     with transaction.atomic() if needs_confirmation else nullcontext():
         yield
         warnings = _collect_warnings(recheck)
         if warnings and needs_confirmation:
+            deletes = bool(recheck_data and _collect_warnings(recheck_data))
             # Tokens are cached by their ids, which SQLite gives to other tokens after a rollback.
             selectors.clear_context_cache()
-            hint = f"to go on, send the request without the header {CONFIRM_HEADER}"
-            refusal = Refusal(AFFECTS_WORK, "; ".join(warnings), status=409, hint=hint)
-            refusal.members[FIELD] = warnings
-            raise refusal
+            raise build_impact_refusal(warnings, deletes=deletes)
     impact.warnings += warnings
 
 
-def _start_watch(watch: ImpactWatch, caller: Identity) -> Recheck | None:
+def build_impact_refusal(warnings: list[str], *, deletes: bool) -> Refusal:
+    """Return the answer to a caller who wants to be asked first."""
+    hint = f"to go on, send the request without the header {CONFIRM_HEADER}"
+    refusal = Refusal(AFFECTS_WORK, "; ".join(warnings), status=409, hint=hint)
+    refusal.members |= {FIELD: warnings, DELETES_FIELD: deletes}
+    return refusal
+
+
+def _start_watch(begin: Callable[[Identity], Recheck | None], caller: Identity) -> Recheck | None:
     try:
-        return watch.begin(caller)
+        return begin(caller)
     except Exception:  # a user's broken deployment must not prevent revoking their rights
         logger.exception("listing the needs of waiting work")
         return lambda: [UNKNOWN]

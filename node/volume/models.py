@@ -13,8 +13,8 @@ from node.volume.rules import JOB_CACHE_VOLUME, compute_settled_bytes
 class Volume(Recorded):
     """A folder of one owner on one node. It outlives the deployments that mount it, until somebody deletes it.
 
-    An unnamed volume is one that an image or a file declares by its path alone. The node names it, and it goes with the
-    owner's last deployment called `deployment_name`.
+    An unnamed volume is one that an image or a file declares by its path alone. The node names it, and gives it to the
+    owner's next deployment called `deployment_name`.
 
     A volume on a node of another site has a row here, too. Its `folder` is the key of its owner there, and it counts
     only for that site's ledger and quotas.

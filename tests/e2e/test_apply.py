@@ -146,4 +146,5 @@ def test_an_update_is_paused_promoted_superseded_and_cancelled(site: Site, proje
     assert "update from version 2 to 4: Updating" in site.cli("show", project.name).stdout
     assert "back at version 2" in site.cli("cancel", project.name, "--wait").stdout
     assert (project.history()[:3], project.executions()) == (["cancelled", "superseded", "up"], before)
-    assert site.cli("cancel", project.name, "--wait").stdout == f"{project.name} is stopped\n"
+    assert "has no update to cancel" in site.cli("cancel", project.name, check=False).stderr
+    assert project.executions() == before

@@ -169,7 +169,7 @@ def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
         shop.apply({"db": two}, "-2")
         one.cli("restart", "shop")
         computer.reaches("db.internal", "db-2")
-        one.cli("move", "shop", "--to", one.name, "--wait", timeout_s=300)
+        one.cli("move", "--yes", "shop", "--to", one.name, "--wait", timeout_s=300)
         wait_for(lambda: [row["Machine"] for row in shop.network()["Names"]] == [one.name], timeout_s=WAIT_S)
         address = shop.address("db")
         wait_for(lambda: computer.fetch(address) == "db-2", what="the moved page", timeout_s=WAIT_S)

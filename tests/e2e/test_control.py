@@ -36,7 +36,7 @@ def clean(live: Site) -> Iterator[None]:
     unfinished = [item["id"] for item in rows(live) if item["status"] not in {"Completed", "Failed"}]
     for deployment in unfinished:
         # One that was being shut down may have come to its end meanwhile, which is refused.
-        live.cli("cancel", deployment, "--wait", check=False)
+        live.cli("stop", deployment, "--wait", check=False)
 
     def free() -> bool:
         resources = live.json("resources")
@@ -112,10 +112,10 @@ def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: P
     small = operations.deploy(live, tree(0.1))
     operations.wait_for_status(live, small, "Running")
     operations.shut_down(live, small)
-    live.cli("cancel", first)
+    live.cli("stop", first)
     operations.wait_for_status(live, second, "Running")
     assert queued(live, third)["Queue"]["Place"] == 1
-    live.cli("cancel", second)
+    live.cli("stop", second)
     operations.wait_for_status(live, third, "Running")
 
 
@@ -206,7 +206,7 @@ def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> Non
     operations.wait_for_status(live, waits, "Running")
 
 
-def test_cancel_works_in_each_phase(live: Site) -> None:
+def test_cancel_works_in_each_phase_before_a_service_runs(live: Site) -> None:
     running = operations.deploy(live, tree(0.5))
     operations.wait_for_status(live, running, "Running")
     script = {"slow": "#!/bin/sh\nsleep 600\n"}
@@ -218,8 +218,10 @@ def test_cancel_works_in_each_phase(live: Site) -> None:
         preparing = operations.deploy(live, tree(0.1))
         live.cli("cancel", preparing)
         assert operations.get_deployment_info(live, preparing)["Status"] == "Preparing"
-    for deployment in (waits, provisioning, running):
+    for deployment in (waits, provisioning):
         live.cli("cancel", deployment, "--wait")
+    assert "has no update to cancel" in live.cli("cancel", running, check=False).stderr
+    live.cli("stop", running, "--wait")
     for deployment in (preparing, waits, provisioning, running):
         assert operations.wait_for_status(live, deployment, "Completed")["Reason"] == ""
     again = live.cli("cancel", running, check=False)
@@ -277,7 +279,7 @@ def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> N
     assert [(item["number"], bool(item["started_at"])) for item in attempts] == [(2, False), (1, True)]
     stubborn = operations.deploy(live, tree(0.1, command="trap '' TERM; while :; do sleep 0.2; done"))
     operations.wait_for_status(live, stubborn, "Running")
-    live.cli("cancel", stubborn)
+    live.cli("stop", stubborn)
     for _ in range(2):
         operations.call(live, "shutdown", ID=stubborn)
     assert operations.get_deployment_info(live, stubborn)["Status"] == "ShuttingDown"
@@ -336,7 +338,7 @@ def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
         expect(head).to_contain_text("place 1 of 1")
         expect(page.locator("#reasons")).to_contain_text("0.9 cores wanted, 0.2 cores free")
         fine("queued")
-        live.cli("cancel", first)
+        live.cli("stop", first)
         expect(head).to_contain_text("Running")
         page = window.open("/account/quota/")
         expect(page.locator("#quota-own")).to_contain_text("of 50 deployments")

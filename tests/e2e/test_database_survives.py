@@ -104,14 +104,15 @@ def test_rows_in_an_unnamed_volume_survive_restarts_and_replacement(
     after(was, same_container=True)
 
     was = before("replace")
-    deploy(2, "--replace")
+    deploy(2, "--replace", "--yes")
     after(was, same_container=False)
 
     (volume,) = site.json("volumes", "list")["Volumes"]
     assert volume["Unnamed"] == {"Deployment": "shop", "Allocation": "db", "Path": postgres_image.DATA}
     assert volume["UsedBytes"] > 10 << 20
     site.cli("stop", "shop", "--wait")
-    site.cli("prune", "--all")
+    site.cli("prune", "--all", "--yes")
+    site.cli("volumes", "delete", volume["Name"])
     wait_for(lambda: not list(site.home.glob("work/volumes/*/*")), what="the volume's deletion")
     wait_for(
         lambda: not client.containers.list(all=True, ignore_removed=True), what="the containers' removal"

@@ -46,7 +46,7 @@ def window(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
         log_in(opened)
         yield opened
         for name in ("victim", "hostile"):
-            site.cli("cancel", name, "--wait", check=False)
+            site.cli("stop", name, "--wait", check=False)
 
 
 def opened(window: Visitor, site: Site, image: str, name: str) -> Page:

@@ -85,7 +85,7 @@ def busy_lab() -> Iterator[Machines]:
             yield found
         finally:
             for row in site.read("/deployments/", limit=100)["items"]:
-                site.cli("cancel", row["id"], check=False)
+                site.cli("stop", row["id"], check=False)
             remove_all_work(site)
 
 

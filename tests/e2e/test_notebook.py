@@ -206,7 +206,7 @@ def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still
             for target in (other, site):
                 written.append(f"before-{len(written)}.txt")
                 assert lab.evaluate(WRITE, written[-1]) == 201
-                site.cli("move", made, "--to", target.document["peer_id"], "--wait", timeout_s=400)
+                site.cli("move", "--yes", made, "--to", target.document["peer_id"], "--wait", timeout_s=400)
                 assert [path.name for path in target.home.glob(f"work/volumes/*/*/{written[-1]}")] == written[
                     -1:
                 ]
@@ -216,4 +216,4 @@ def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still
             wait_for(lambda: not list(other.home.glob("work/volumes/*/*/before-*")), what="the deletion")
         shut_down(site, made)
     finally:
-        other.cli("offboard", check=False)
+        other.cli("offboard", "--yes", check=False)

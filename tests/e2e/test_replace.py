@@ -33,7 +33,7 @@ class Project:
         """Deploy a version whose build runs `step`; return the exit code, the id, and what the command has said."""
         (self.folder / "Dockerfile").write_text(f"FROM {operations.IMAGE}\nRUN {step}\n")
         done = self.site.cli(
-            "deploy", "-f", str(self.folder / "compose.yaml"), "--replace", *more, check=False
+            "deploy", "-f", str(self.folder / "compose.yaml"), "--replace", "--yes", *more, check=False
         )
         found = re.search(r"^[0-9a-f]{64}$", done.stdout, re.MULTILINE)
         assert found, done.stderr

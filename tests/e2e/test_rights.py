@@ -56,7 +56,7 @@ def test_deploy_show_and_list_mark_a_published_service_as_public(
 ) -> None:
     site.cli("publish", deployment, "80", "--to", "everybody")
     (tmp_path / "ticks.yaml").write_text(site.read(f"/deployments/{deployment}/")["source"])
-    deployed = site.cli("deploy", "-f", str(tmp_path / "ticks.yaml"), "--name", "ticks", "--replace")
+    deployed = site.cli("deploy", "-f", str(tmp_path / "ticks.yaml"), "--name", "ticks", "--replace", "--yes")
     second = deployed.stdout.split()[0]
     try:
         said = "public: everybody can open port 80"

@@ -197,12 +197,14 @@ def test_upgrade_on_a_full_disk_changes_nothing(lab):
 
 
 def test_uninstall_removes_what_was_installed(lab):
-    refused = source(lab.second, "uninstall", check=False)
+    refused = source(lab.second, "uninstall", "--yes", check=False)
     assert refused.returncode == 1
     assert "cannot leave" in refused.stderr
     lab.dms("stop", "on-beta")
     wait_for(
-        lambda: source(lab.second, "uninstall", check=False).returncode == 0, timeout_s=200, what="the end"
+        lambda: source(lab.second, "uninstall", "--yes", check=False).returncode == 0,
+        timeout_s=200,
+        what="the end",
     )
     assert lab.nodes()["beta"]["state"] == "offline"
     source(lab.first, "uninstall", "--purge", "--yes")

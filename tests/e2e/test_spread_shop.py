@@ -167,7 +167,7 @@ def test_a_new_version_of_the_application_finds_the_database(shop: Shop) -> None
 
 def test_the_application_follows_its_database_to_another_site(shop: Shop) -> None:
     first, second, third = shop.bed.sites
-    first.cli("move", shop.key, "--only", "back", "--to", third.did, "--wait", timeout_s=2 * WAIT_S)
+    first.cli("move", "--yes", shop.key, "--only", "back", "--to", third.did, "--wait", timeout_s=2 * WAIT_S)
     assert get_placement(first, shop.key)["back"] == get_peer_id(third)
     shop.works()
     wait_for(

@@ -112,7 +112,7 @@ def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> Non
     anew(2, "restart", key, "work-2", "--wait")
     assert get_container_sites(bed, key) == homes
     (free,) = (site for site in bed.sites if [site.name] not in homes.values())
-    anew(2, "move", key, "--only", "work-2", "--to", get_peer_id(free))
+    anew(2, "move", "--yes", key, "--only", "work-2", "--to", get_peer_id(free))
     assert get_container_sites(bed, key) == homes | {"work-2": [free.name]}
     anew(3, "scale", key, "work=3")
     told = one.cli("exec", key, "work-2", "--", "cat", "/data/runs").stdout.splitlines()

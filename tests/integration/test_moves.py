@@ -159,7 +159,9 @@ def journal(idle: Bed, tmp_path: Path) -> Iterator[Journal]:
 def test_a_service_moves_to_another_provider_and_home_with_its_volumes(journal: Journal) -> None:
     home, first, second = journal.bed.sites
     for source, target in ((first, second), (second, home)):
-        moved = home.json("move", journal.key, "--to", target.document["peer_id"], "--wait", timeout_s=400)
+        moved = home.json(
+            "move", "--yes", journal.key, "--to", target.document["peer_id"], "--wait", timeout_s=400
+        )
         assert moved["FinalBytes"] < moved["TotalBytes"] / 100
         journal.whole_on(target)
         journal.gone_from(source)
@@ -171,7 +173,7 @@ def test_move_cancelled_after_the_new_start_copies_its_writes_back(
 ) -> None:
     home, first, second = journal.bed.sites
     journal.bed.cli("slow", "site1-site3", "300")
-    home.cli("move", journal.key, "--to", second.did)
+    home.cli("move", "--yes", journal.key, "--to", second.did)
     journal.reached("start")
     wait_for(lambda: get_held_resources(second)[1], what="its container", timeout_s=120, every_s=0.05)
     journal.bed.cli("partition", "site1,site2|site3")
@@ -199,7 +201,7 @@ def test_move_loses_no_data_whichever_party_is_killed_in_any_phase(
     home, first, second = journal.bed.sites
     harm = harm_to(journal.bed, who)
     journal.bed.cli("slow", "site1-site3", "100")
-    home.cli("move", journal.key, "--to", second.did)
+    home.cli("move", "--yes", journal.key, "--to", second.did)
     journal.reached(phase)
     harm()
     if phase == "start":

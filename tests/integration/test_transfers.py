@@ -82,7 +82,7 @@ def test_the_copy_of_an_unnamed_volume_serves_its_deployment_on_another_site(
     assert "stop diary" in awaited(hal, transfer, state="caught_up", reason=True)["reason"]
     hal.cli("stop", key, "--wait")
     awaited(hal, transfer, state="done")
-    assert hal.keeps(there, "--replace")[1] == ["hal"] * 2
+    assert hal.keeps(there, "--replace", "--yes")[1] == ["hal"] * 2
     hal.cli("stop", "diary", "--wait")
 
 

@@ -18,7 +18,7 @@ from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from deployments.storage.volume.unnamed import derive_unnamed_volume_name, list_cascading_volumes
+from deployments.storage.volume.unnamed import derive_unnamed_volume_name
 from node.models import Volume
 from tests.support import runner as run
 from tests.support.deployments import factories
@@ -122,13 +122,8 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     assert sorted(Volume.objects.values_list("destination", flat=True)) == ["/cache", "/db"]
 
     shop.stop(second)
-    delete_ended_deployments([second.pk], actor="")
-    assert not Volume.objects.filter(delete_wanted=True).exists()
-    assert list_cascading_volumes(Deployment.objects.filter(pk=first.pk)) == sorted(
-        Volume.objects.values_list("name", flat=True)
-    )
-    delete_ended_deployments([first.pk], actor="")
-    assert Volume.objects.filter(delete_wanted=True).count() == 2
+    delete_ended_deployments([first.pk, second.pk], actor="")
+    assert shop.sh(shop.deploy(), "cat /db/rows") == ["seed", *["row"] * 3]
 
 
 def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:

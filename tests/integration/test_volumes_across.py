@@ -40,9 +40,7 @@ def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_pa
     assert cleo.writes("diary", there) == (False, ["cleo"])
 
 
-def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_home(
-    idle: Bed, tmp_path: Path
-) -> None:
+def test_an_unnamed_volume_at_a_provider_stays_until_its_owner_deletes_it(idle: Bed, tmp_path: Path) -> None:
     here, there, _ = idle.sites
     dora, emil = (Person.added(here, name, tmp_path) for name in ("dora", "emil"))
     key, notes = dora.keeps(there)
@@ -54,15 +52,16 @@ def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_hom
     assert emil.keeps(there)[1] == ["emil"]
     emil.cli("stop", "diary", "--wait")
 
-    there.cli("prune", "--all", "--all-owners")
+    there.cli("prune", "--all", "--all-owners", "--yes")
     dora.cli("start", key, "--wait")
     assert dora.notes(key) == ["dora"] * 2
     # Nothing names the provider, and their own site has room.
-    assert dora.keeps(None, "--replace")[1] == ["dora"] * 3
+    assert dora.keeps(None, "--replace", "--yes")[1] == ["dora"] * 3
 
     dora.cli("stop", "diary", "--wait")
     folders = list(there.home.glob("work/volumes/*/diary_*"))  # other tests of this bed keep diaries, too
-    dora.cli("prune", "--all")
+    assert "--yes" in dora.cli("volumes", "delete", listed["name"], check=False).stderr
+    dora.cli("prune", "--all", "--volumes", "--yes")
     wait_for(lambda: sum(not one.exists() for one in folders) == 1, what="the deletion", timeout_s=90)
     assert not dora.volumes() and len(emil.volumes()) == 1
 

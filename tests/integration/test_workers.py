@@ -284,7 +284,7 @@ def test_worker_can_leave_only_when_it_holds_no_resources(site: Machines) -> Non
     assert busy.returncode == 1
     assert "hold resources of this machine" in busy.stderr
     site.host.cli("stop", made["id"], "--wait")
-    site.workers["three"].cli("worker", "leave")
+    site.workers["three"].cli("worker", "leave", "--yes")
     left = site.node("three")
     assert (left["state"], left["onboarded"]) == ("offline", False)
     assert not (site.workers["three"].home / "secrets" / "worker.json").exists()

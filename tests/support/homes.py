@@ -301,7 +301,7 @@ def open_terminal(computer: Computer, folder: Path, *arguments: str) -> Iterator
 def pool_homes(lender_count: int, settings: Mapping[str, str]) -> Iterator[Homes]:
     """Yield a laptop and its lenders. All their sites get the `settings`."""
     with _start_computers(settings, "--nodes", str(lender_count + 1)) as homes:
-        homes.laptop.site.cli("machines", "offboard")
+        homes.laptop.site.cli("machines", "offboard", "--yes")
         yield homes
 
 

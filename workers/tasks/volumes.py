@@ -10,7 +10,6 @@ from django.db.models import Q, QuerySet
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
 from deployments.storage.volume.remote.messages import LIST
-from deployments.storage.volume.unnamed import delete_abandoned_volumes
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
 from node.volume.person_keys import COMPARE
@@ -92,4 +91,3 @@ def _compare(peer: Peer) -> None:
             if refusal.code != "volume_mounted":  # its job is still ending: the next turn tries again
                 raise
     sync_remote_volume_list(peer)
-    delete_abandoned_volumes()  # their last deployment may have been deleted before this site learnt of them

@@ -21,12 +21,17 @@ from deployments.selectors import (
 )
 from deployments.services.series import build_array_task_filter, require_not_array_task
 from deployments.storage.results.retention import build_only_copy_filter, describe_unfetched_results
-from deployments.storage.volume.leftovers import DELETE, delete_leftover_volume, list_leftover_volumes
-from deployments.storage.volume.unnamed import list_cascading_volumes
+from deployments.storage.volume.leftovers import (
+    DELETE,
+    LeftoverVolume,
+    delete_leftover_volume,
+    list_leftover_volumes,
+)
+from deployments.storage.volume.unnamed import list_own_unnamed_volumes
 from node.actors.idempotency import record_affected_work, recovers
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.models import KeptContainer
+from node.models import KeptContainer, Volume
 
 SHOWN = 1_000
 
@@ -39,6 +44,9 @@ class DeleteRequest(Message):
         False,
         alias="WithVolumes",
         description="Also delete its volumes, unless they are external or others use them, and its ended one-offs.",
+    )
+    with_unnamed_volumes: bool = Field(
+        False, alias="WithUnnamedVolumes", description="Also delete the unnamed volumes that it has created."
     )
     dry_run: bool = Field(False, alias="DryRun", description="Only say what would go, even while it runs.")
 
@@ -58,7 +66,7 @@ class DeleteResponse(Message):
     ok: bool = Field(alias="OK")
     id: str = Field(alias="ID")
     volumes: list[str] = Field(
-        default_factory=list, alias="Volumes", description="The unnamed volumes that go with it."
+        default_factory=list, alias="Volumes", description="With WithUnnamedVolumes: those that go with it."
     )
     its_volumes: list[VolumeLeft] | None = Field(
         None, alias="ItsVolumes", description="With WithVolumes: all its volumes, in place of Volumes."
@@ -68,7 +76,7 @@ class DeleteResponse(Message):
         None, alias="KeptContainers", description="The allocations whose kept containers go with it."
     )
     remaining_volumes: list[str] | None = Field(
-        None, alias="RemainingVolumes", description="Without WithVolumes: its named volumes, which stay."
+        None, alias="RemainingVolumes", description="Without WithVolumes: its volumes that stay."
     )
     unfetched_results: str | None = Field(
         None, alias="UnfetchedResults", description="With DryRun: its results that were never downloaded."
@@ -90,6 +98,11 @@ class PruneRequest(Message):
         alias="AllOwners",
         description="Also those of other people; only roots of the node may ask for this.",
     )
+    with_unnamed_volumes: bool = Field(
+        False,
+        alias="WithUnnamedVolumes",
+        description="Also delete the unnamed volumes that they have created.",
+    )
     dry_run: bool = Field(False, alias="DryRun", description="List them without deleting any.")
 
 
@@ -103,7 +116,7 @@ class PruneResponse(Message):
     volumes: list[str] = Field(
         default_factory=list,
         alias="Volumes",
-        description="The unnamed volumes that go with them, at most 1000.",
+        description="With WithUnnamedVolumes: those that go with them, at most 1000.",
     )
     unfetched: dict[str, str] | None = Field(
         None,
@@ -132,10 +145,14 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         ended = visible_to(call.invoker).filter(owner=deployment.owner, status__in=states.TERMINAL)
         one_offs = list(ended.filter(**{f"metadata__{RUN_OF}": deployment.pk}).values_list("pk", flat=True))
         leftovers = list_leftover_volumes(deployment, [deployment.pk, *one_offs], call.invoker)
-    volumes = (
-        [] if request.with_volumes else list_cascading_volumes(Deployment.objects.filter(pk=deployment.pk))
-    )
-    remaining = [] if request.with_volumes else _list_named_volumes(deployment, call)
+    unnamed, mounted = [], set()
+    if not request.with_volumes:
+        mounted = {
+            leftover.volume.name
+            for leftover in list_leftover_volumes(deployment, [deployment.pk], call.invoker)
+        }
+        if request.with_unnamed_volumes:
+            unnamed = list_own_unnamed_volumes(Deployment.objects.filter(pk=deployment.pk))
     kept = KeptContainer.objects.filter(deployment_id=deployment.pk).values("allocation_id")
     containers = sorted(deployment.instances.filter(pk__in=kept).values_list("name", flat=True))
     unfetched = ""
@@ -147,6 +164,8 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
             _require_ended(deployment)
             leftovers = [delete_leftover_volume(leftover, call.invoker) for leftover in leftovers]
             delete_ended_deployments([deployment.pk, *one_offs], actor=call.invoker.did)
+            unnamed = _delete_unused_volumes(unnamed, call)
+    volumes = [volume.name for volume in unnamed]
     volume_entries = [
         VolumeLeft(
             name=leftover.volume.name,
@@ -163,14 +182,18 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         its_volumes=volume_entries if request.with_volumes else None,
         one_offs=one_offs or None,
         kept_containers=containers or None,
-        remaining_volumes=remaining or None,
+        remaining_volumes=sorted(mounted.difference(volumes)) or None,
         unfetched_results=unfetched or None,
     )
 
 
-def _list_named_volumes(deployment: Deployment, call: Call) -> list[str]:
-    leftovers = list_leftover_volumes(deployment, [deployment.pk], call.invoker)
-    return sorted({leftover.volume.name for leftover in leftovers if not leftover.volume.deployment_name})
+def _delete_unused_volumes(volumes: list[Volume], call: Call) -> list[Volume]:
+    """Delete the volumes that nothing mounts or waits for, and return them."""
+    return [
+        volume
+        for volume in volumes
+        if not delete_leftover_volume(LeftoverVolume(volume), call.invoker).spared
+    ]
 
 
 @recovers("/dms/node/deployment/delete")
@@ -233,12 +256,15 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
     rows = rows.exclude(build_only_copy_filter())
     named = list(rows.order_by("completed_at", "pk").values_list("pk", "name"))
     keys = [key for key, _ in named]
-    volumes = list_cascading_volumes(rows)[:SHOWN]
-    total = len(keys) if request.dry_run else delete_ended_deployments(keys, actor=call.invoker.did)
+    unnamed = list_own_unnamed_volumes(rows) if request.with_unnamed_volumes else []
+    total = len(keys)
+    if not request.dry_run:
+        total = delete_ended_deployments(keys, actor=call.invoker.did)
+        unnamed = _delete_unused_volumes(unnamed, call)
     return PruneResponse(
         deployments=keys[:SHOWN],
         names=dict(named[:SHOWN]),
         total=total,
-        volumes=volumes,
+        volumes=[volume.name for volume in unnamed[:SHOWN]],
         unfetched=unfetched or None,
     )

@@ -73,6 +73,15 @@ def list_unchanged_services(discarded: Iterable[OwnFiles], change: VersionChange
     ]
 
 
+def list_replaced_unchanged_services(discarded: Iterable[OwnFiles], successor: Ensemble) -> list[str]:
+    """Return the services that lose their files to a new deployment in which their definition is the same."""
+    return list_unchanged_services(
+        files
+        for files in discarded
+        if _has_same_fields(files.spec, successor.allocations.get(files.spec.name))
+    )
+
+
 def describe_discarded_files(discarded: Iterable[OwnFiles]) -> list[str]:
     """Return a sentence for each group of allocations that keep the same paths."""
     names_by_paths: dict[tuple[str, ...], list[str]] = {}
@@ -93,9 +102,12 @@ def _changes_machine(instance: Allocation, ensemble: Ensemble) -> bool:
     return node.peer not in ("", instance.node.peer_id)
 
 
+def _has_same_fields(before: AllocationSpec, after: AllocationSpec | None) -> bool:
+    return after is not None and normalize_immutable_fields(before) == normalize_immutable_fields(after)
+
+
 def _has_same_definition(before: AllocationSpec, change: VersionChange) -> bool:
-    after = change.ensemble.allocations.get(before.name)
-    if after is None or normalize_immutable_fields(before) != normalize_immutable_fields(after):
+    if not _has_same_fields(before, change.ensemble.allocations.get(before.name)):
         return False
     # Ports and scripts belong to the definition, but the ensemble has them outside the allocation.
     [item] = (item for item in change.difference.allocations if item.name == before.name)

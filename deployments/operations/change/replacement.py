@@ -6,15 +6,22 @@ from dataclasses import dataclass
 
 from capabilities.models import Identity
 from deployments.messages import NewDeploymentRequest
-from deployments.operations.change.discarded_files import describe_discarded_files, list_own_files
+from deployments.operations.change.discarded_files import (
+    describe_discarded_files,
+    list_own_files,
+    list_replaced_unchanged_services,
+)
 from deployments.operations.change.services import load_stored_file
 from deployments.placement.consent.rules import Machines
+from deployments.rules.discards import describe_unchanged_services
 from deployments.rules.names import derive_deployment_name
 from deployments.services.succession import list_same_name_deployments
 from deployments.spec.ensemble import Problem
+from deployments.spec.ensemble.model import Ensemble
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.kept_options import keep_earlier_options
-from deployments.submission.submitted_file import SubmittedFile, override_max_runtime
+from deployments.submission.submitted_file import SubmittedFile, apply_site_defaults, override_max_runtime
+from node.actors.impact import build_impact_refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,3 +52,13 @@ def resolve_new_deployment(owner: Identity, request: NewDeploymentRequest, sourc
         machines = Machines.OWN
     notes += describe_discarded_files(list_own_files(predecessor))
     return NewDeployment(submitted, machines, tuple(Problem("", 0, 0, note) for note in notes))
+
+
+def require_unchanged_files_kept(owner: Identity, name: str, ensemble: Ensemble) -> None:
+    """Raise the Refusal that asks first, if a replacement discards files about which an update would ask."""
+    predecessor = list_same_name_deployments(owner, derive_deployment_name(ensemble, name)).first()
+    if predecessor is None:
+        return
+    successor, _ = apply_site_defaults(owner, ensemble)
+    if services := list_replaced_unchanged_services(list_own_files(predecessor), successor):
+        raise build_impact_refusal([describe_unchanged_services(services)], deletes=True)

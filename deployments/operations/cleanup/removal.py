@@ -40,7 +40,6 @@ from deployments.services.sleep import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change
 from deployments.storage.results.release import announce_deletion
 from deployments.storage.results.retention import build_only_copy_filter
-from deployments.storage.volume.unnamed import delete_abandoned_volumes
 from node.hosts.selectors import get_leader_node
 from node.machine.services.kept_containers import remove_kept_containers
 from node.wake import enqueue_on_commit, format_node_queue
@@ -95,7 +94,6 @@ def _mark_deleted(keys: list[str], actor: str) -> int:
         )
         for row in rows:
             broadcast_deployment_change(row)
-        delete_abandoned_volumes()
         if rows:
             enqueue_on_commit(PURGE_TASK, queue=format_node_queue(get_leader_node().pk))
     return len(rows)
@@ -128,7 +126,6 @@ def build_tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
 def purge_deleted_deployments(on_removed: Callable[[str], None]) -> int:
     """Delete the rows of all marked deployments, and call `on_removed(id)` after each; return their number."""
     purged = 0
-    delete_abandoned_volumes()  # those that something still mounted when their last deployment was deleted
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
     marked = marked.exclude(pk__in=list(_find_unsettled(marked, timezone.now())))
     # Keep one until the work that waits for it has seen its end, and has its results.

@@ -15,7 +15,6 @@ from deployments.pages.listing import select_list_columns
 from deployments.rules import states
 from deployments.selectors import describe_access_denial, list_deployments
 from deployments.storage.results.retention import build_only_copy_filter, describe_unfetched_results
-from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.actors.invocation import can_invoke
 from node.models import KeptContainer
 
@@ -85,10 +84,6 @@ def _list_deletion_warnings(identity: Identity, keys: Set[str]) -> list[str]:
     return [
         *(f"{name} loses {results}" for name, results in unfetched if results),
         *(f"what {name} wrote outside volumes is deleted" for name in keeping),
-        *(
-            f"the unnamed volume {name} is deleted with its files"
-            for name in list_cascading_volumes(deployments)
-        ),
         *preview_deletion(identity, keys),
     ]
 

@@ -80,7 +80,7 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
     try:
         grant_posted_allowances(request, deployment.owner)
         accept_posted_sites(request)
-        edited = apply_service_forms(convert_to_ensemble_text(text, deployment.name), bound_forms)
+        edited = apply_service_forms(convert_to_ensemble_text(text, deployment), bound_forms)
         if edited is None:
             return _render_editor(request, deployment, draft, forms=bound_forms)
         draft = VersionDraft(edited, draft.base)

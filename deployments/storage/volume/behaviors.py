@@ -122,11 +122,16 @@ def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
     share=Level.MANAGE,
 )
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
-    """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
+    """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to.
+
+    The volume of a stopped deployment needs `Force`.
+    """
     row = resolve_requested_volume(call, request)
     require_volume_permission(call.invoker, row, call.path)
     if not (request.id or request.owner):
         require_owner_in_name(call.invoker, request.name, row.owner, row.name)
+    if not request.force:
+        removal.require_no_stopped_deployment(row, call.invoker)
     removal.delete_volume(row, call.invoker)
     return VolumeDeleteResponse(
         ok=True,
@@ -246,5 +251,6 @@ def _build_volume_item(row: Volume, users: StorageConsumers) -> VolumeItem:
         created_at=row.created_at.isoformat(),
         mounted_by=[to_public_allocation_id(key) for key in users.allocations],
         later=users.later,
+        stopped=users.stopped,
         others=users.others,
     )

@@ -18,7 +18,7 @@ class VolumeListRequest(Message):
 
 
 class Declared(Message):
-    """The declaration of an unnamed volume. The volume goes with its owner's last deployment of that name."""
+    """The declaration of an unnamed volume. Its owner's next deployment of that name mounts it again."""
 
     deployment: str = Field(alias="Deployment", description="Name of the deployments.")
     allocation: str = Field(alias="Allocation")
@@ -55,6 +55,11 @@ class VolumeItem(Message):
         default_factory=list,
         alias="Later",
         description="The schedules, arrays and updates that will mount it, in words.",
+    )
+    stopped: dict[str, str] = Field(
+        default_factory=dict,
+        alias="Stopped",
+        description="The names, by id, of the stopped deployments that mount it when they start again.",
     )
     others: int = Field(
         0, alias="Others", description="The number of further ones, which the caller may not see."
@@ -120,6 +125,10 @@ class VolumeCreateRequest(Message):
 
 class VolumeDeleteRequest(VolumeInfoRequest):
     """The volume to delete. Node and owner are needed only if several volumes have that name."""
+
+    force: bool = Field(
+        False, alias="Force", description="Delete it although it belongs to a stopped deployment."
+    )
 
 
 class VolumeFilesRequest(VolumeInfoRequest):

@@ -11,7 +11,8 @@ from deployments.models import Allocation
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.rules.storage_consumers import StorageConsumers
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, FILES_VOLUME
-from deployments.storage.volume.selectors import collect_volume_references
+from deployments.storage.volume.selectors import collect_volume_references, map_stopped_deployments
+from node.actors.rules.impact import DELETES_DATA
 from node.machine.signals import capacity_freed
 from node.models import Volume
 from node.selectors import host_node
@@ -29,6 +30,22 @@ def require_non_dataset_volume(row: Volume) -> None:
     if row.name in (DATASETS_VOLUME, COPIES_VOLUME):
         hint = f"{DMS} volumes withdraw NAME frees the space of one, and unused copies go by themselves"
         raise Refusal("holds_datasets", f"the volume {row.name} holds datasets", status=409, hint=hint)
+
+
+def require_no_stopped_deployment(row: Volume, caller: Identity) -> None:
+    """Raise Refusal if a stopped deployment would lose its data with the volume."""
+    if row.missing_at or not map_stopped_deployments([row])[row.pk]:
+        return
+    users = collect_volume_references([row], caller)[row.pk]
+    if users:
+        return  # no confirmation helps, which `delete_volume` will say
+    names = ", ".join(users.stopped.values()) or "a deployment"
+    raise Refusal(
+        DELETES_DATA,
+        f"the volume {row.name} has the data of {names}, which is stopped",
+        status=409,
+        hint="Force deletes it all the same",
+    )
 
 
 def holds_results(row: Volume) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
@@ -26,7 +27,7 @@ from deployments.rules.limits import compute_resource_limits
 from deployments.rules.storage_consumers import StorageConsumers
 from deployments.selectors import describe_team_share_denial, visible_to
 from deployments.spec.ensemble.document import deserialize_volumes
-from deployments.spec.ensemble.model import AllocationSpec, VolumeSpec
+from deployments.spec.ensemble.model import AllocationSpec, AllocationType, VolumeSpec
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.machine.rules.resources import Resources
@@ -152,7 +153,10 @@ def collect_volume_references(
 ) -> dict[int, StorageConsumers]:
     """Return what mounts each volume, now or later, as far as `identity` may see it. Without one, all are counted."""
     keys_by_volume, later = map_mounting_allocations(volumes), map_planned_mounts(volumes)
-    wanted = {_parse_deployment_id(key) for keys in keys_by_volume.values() for key in keys}
+    stopped = map_stopped_deployments(volumes)
+    wanted = {_parse_deployment_id(key) for keys in keys_by_volume.values() for key in keys}.union(
+        *stopped.values()
+    )
     seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
     whole = identity is not None and any(later.values()) and can_see_all_deployments(identity)
     users = {}
@@ -164,8 +168,44 @@ def collect_volume_references(
             str(work) for work in coming if whole or (identity and work.by.owner_id == identity.pk)
         ]
         hidden = len(keys) - len(shown) + len(coming) - len(visible_later)
-        users[pk] = StorageConsumers(allocations=shown, later=visible_later, others=hidden, deployments=names)
+        visible_stopped = {
+            key: name for key, name in stopped[pk].items() if key in seen and name not in names.values()
+        }
+        users[pk] = StorageConsumers(
+            allocations=shown, later=visible_later, others=hidden, deployments=names, stopped=visible_stopped
+        )
     return users
+
+
+def map_stopped_deployments(volumes: Sequence[Volume]) -> dict[int, dict[str, str]]:
+    """Return the deployments whose ended service or stopped job would mount each volume again: their names by id.
+
+    Of the deployments with one name, only the newest counts, because it has replaced the others.
+    """
+    instances = Allocation.objects.filter(
+        Q(type=AllocationType.SERVICE) | Q(deployment__desired=states.Desired.STOP),
+        owner__in={volume.owner_id for volume in volumes},
+        node__in={volume.node_id for volume in volumes},
+        current=True,
+        status__in=states.ALLOCATION_TERMINAL,
+        deployment__delete_wanted=False,
+        deployment__asleep_at=None,  # paused work counts as planned
+        deployment__off_hours_at=None,
+    )
+    places = {(volume.node_id, volume.owner_id, volume.name): volume.pk for volume in volumes}
+    # The instances on another site do not list their unnamed volumes.
+    unnamed = defaultdict[str, list[int]](list)
+    for volume in volumes:
+        if volume.deployment_name:
+            unnamed[volume.last_allocation].append(volume.pk)
+    newest: dict[int, dict[str, str]] = {volume.pk: {} for volume in volumes}
+    for key, node_id, owner_id, mounts, name in instances.order_by("deployment__created_at").values_list(
+        "pk", "node_id", "owner_id", "spec__volume", "deployment__name"
+    ):
+        named = (places.get((node_id, owner_id, mount.folder)) for mount in deserialize_volumes(mounts))
+        for volume_id in (*filter(None, named), *unnamed[key]):
+            newest[volume_id][name] = _parse_deployment_id(key)
+    return {pk: {key: name for name, key in keys.items()} for pk, keys in newest.items()}
 
 
 def map_planned_mounts(volumes: Sequence[Volume]) -> dict[int, list[PlannedWork]]:

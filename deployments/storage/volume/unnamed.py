@@ -1,7 +1,7 @@
 """Unnamed volumes: those that an image or a file declares by their path alone.
 
 Such a volume belongs to an allocation's name in the deployments of one owner and name, so a new version finds it again.
-Deployments of one name that run at the same time get one each. It goes with the last deployment of that name.
+Deployments of one name that run at the same time get one each. Like any volume, it stays until somebody deletes it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import hashlib
 import json
 import re
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 
@@ -26,7 +25,6 @@ from deployments.rules.events import EventKind
 from deployments.services.timeline import is_on_timeline, record_timeline_event
 from deployments.spec.ensemble.model import VolumeSpec
 from deployments.statements.volumes import UnnamedVolumeMounted, UnnamedVolumeUnused, VolumeOrigin
-from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.person_keys import append_person_key, split_person_key
 
@@ -166,27 +164,15 @@ def record_unused_volumes(allocation: Allocation) -> None:
             record_timeline_event(deployment, EventKind.NOTICE, event)
 
 
-def list_cascading_volumes(deployments: QuerySet[Deployment]) -> list[str]:
-    """Return the names of the unnamed volumes that the deletion of these deployments would take along."""
-    alike = {"owner": OuterRef("owner"), "name": OuterRef("deployment_name")}
-    left = Deployment.objects.filter(delete_wanted=False, **alike).exclude(pk__in=deployments.values("pk"))
-    going = Deployment.objects.filter(pk__in=deployments.values("pk"), person="", **alike)
-    rows = Volume.objects.filter(~Q(deployment_name=""), Exists(going), ~Exists(left), delete_wanted=False)
-    return list(rows.order_by("name").values_list("name", flat=True))
+def list_own_unnamed_volumes(deployments: QuerySet[Deployment]) -> list[Volume]:
+    """Return the unnamed volumes that these deployments have created, and that no other has used since.
 
-
-def _query_abandoned() -> QuerySet[Volume]:
-    """Return the unnamed volumes whose owner has no deployment of their name any more."""
-    left = Deployment.objects.filter(
-        owner=OuterRef("owner"), name=OuterRef("deployment_name"), delete_wanted=False
+    An inherited volume is not theirs: `run --rm` must not take the database of an earlier deployment along.
+    """
+    creators = deployments.filter(
+        owner=OuterRef("owner"), name=OuterRef("deployment_name"), created_at__lte=OuterRef("created_at")
     )
-    return Volume.objects.filter(~Q(deployment_name=""), ~Exists(left), delete_wanted=False)
-
-
-def delete_abandoned_volumes() -> None:
-    """Delete the unnamed volumes whose last deployment is deleted, unless something mounts them by their name."""
-    # The site of a person with a key says when theirs go: it may still have a deployment whose job is deleted here.
-    for row in _query_abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
-        if not split_person_key(row.name)[1]:
-            with suppress(Refusal):
-                delete_volume(row)
+    rows = Volume.objects.filter(
+        Exists(creators), deployment_key__in=deployments.values("pk"), delete_wanted=False
+    )
+    return list(rows.select_related("node").order_by("name"))

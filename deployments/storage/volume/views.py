@@ -21,6 +21,7 @@ from deployments.storage.volume.selectors import (
     list_mountable_volumes,
     list_volume_mounts,
     load_disk_quota,
+    map_stopped_deployments,
     volumes_visible_to,
 )
 from node.actors import invocation
@@ -92,6 +93,7 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     context = {
         "volume": volume,
         "users": users,
+        "belongs_to_stopped": bool(map_stopped_deployments([volume])[volume.pk]),
         "mounts": list_volume_mounts(volume, users.allocations),
         "quota": load_disk_quota(volume.owner),
         "may_delete": invocation.can_invoke(identity, DELETE) and (decides or not volume.disputed),
@@ -128,7 +130,8 @@ def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a volume with its files."""
     volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
-        if invoke_as_user(request, DELETE, {"Name": volume.name, "ID": volume.pk}).get("KeepsResults"):
+        payload = {"Name": volume.name, "ID": volume.pk, "Force": "force" in request.POST}
+        if invoke_as_user(request, DELETE, payload).get("KeepsResults"):
             messages.info(request, "The unused uploads are deleted. Results stay until their job is deleted.")
         else:
             messages.info(

@@ -16,7 +16,9 @@ from dmsweb.client.submission import Submitter
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 accept_price_option = click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation, whatever the price."
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation, whatever the price and whichever files are discarded.",
 )
 
 

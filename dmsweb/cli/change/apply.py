@@ -10,7 +10,6 @@ from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.translate.naming import derive_allocation_name
 from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.change.updates import UPDATE, ChangeOptions, change_options, print_change_plan, submit_change
-from dmsweb.cli.common.impact import can_prompt
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.reset_option import build_reset_fields, reset_option
@@ -123,7 +122,7 @@ def plan_and_apply_ensemble(
 ) -> None:
     """Show the plan for an ensemble whose files are uploaded, and make the version or the deployment."""
     plan = session.call("/dms/node/deployment/update/plan", payload | {"Name": name})
-    if source and can_prompt(session) and (left_out := _list_left_out_services(session, source, plan)):
+    if source and not options.dry_run and (left_out := _list_left_out_services(session, source, plan)):
         plan["DiscardsUnchanged"] = [*plan.get("DiscardsUnchanged", ()), *left_out]
     print_change_plan(session, plan, options)
     if plan["ID"]:

@@ -75,7 +75,7 @@ def move(
         session.show(route, "\n".join(_describe_move(route)))
         return
     session.output.log("\n".join(_describe_move(route)))
-    confirm_discarding_files(session, route.get("DiscardsUnchanged", ()), yes=yes)
+    confirm_discarding_files(session, route.get("DiscardsUnchanged", ()))
     event_offset = fetch_event_count(session, key)
     route = call_with_price_confirmation(session, MOVE, request | {"ID": key}, yes=yes)
     hint = f"{DMS} show {key[:8]} shows its progress, {DMS} deployments cancel {key[:8]} goes back"

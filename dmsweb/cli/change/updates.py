@@ -11,11 +11,12 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.discards import describe_unchanged_services
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, Status, UpdateState
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
 from dmsweb.cli.change.differences import format_change_plan
-from dmsweb.cli.common.impact import can_prompt
-from dmsweb.cli.common.options import Seconds, confirm, make_wait_timeout_option
+from dmsweb.cli.common.impact import confirm_data_loss
+from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import format_service_urls, print_suggested_action
@@ -99,17 +100,16 @@ def print_change_plan(session: Session, plan: answers.ChangePlanResponse, option
     """Print the plan of a change. It is the result of a dry run, which ends here."""
     if not options.dry_run:
         session.output.log("\n".join(format_change_plan(plan)))
-        confirm_discarding_files(session, plan.get("DiscardsUnchanged", ()), yes=options.yes)
+        confirm_discarding_files(session, plan.get("DiscardsUnchanged", ()))
         return
     session.show(plan, "\n".join(format_change_plan(plan)))
     session.exit(0 if plan["Fits"] else EXIT_FAILED)
 
 
-def confirm_discarding_files(session: Session, services: Sequence[str], *, yes: bool) -> None:
-    """Ask a person at a terminal before unchanged services lose their files. Raise Refusal if they decline."""
-    if services and not yes and can_prompt(session):
-        question = f"The definition of {', '.join(services)} is unchanged. Discard those files anyway?"
-        confirm(question, code="discards_files")
+def confirm_discarding_files(session: Session, services: Sequence[str]) -> None:
+    """Raise Refusal unless somebody accepts that unchanged services lose their files."""
+    if services:
+        confirm_data_loss(session, describe_unchanged_services(services))
 
 
 def submit_change(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from dmsweb.cli.change.differences import format_difference_lines
 from dmsweb.cli.change.updates import (
     ChangeOptions,
@@ -119,16 +118,8 @@ def promote(session: Session, deployment: str, wait: bool, timeout: float) -> No
         session.show(result, message)
 
 
-def cancel_update_if_active(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
-    """Cancel the update of a deployment; return False if none is under way."""
-    try:
-        document = session.deployment(deployment)
-    except Refusal as refusal:
-        if refusal.status != 403:
-            raise
-        return False  # some tokens may only shut down
-    if not document.get("update"):
-        return False
+def cancel_update(session: Session, document: answers.DeploymentDetail, wait: bool, timeout: float) -> None:
+    """Cancel the update of a deployment."""
     key = document["id"]
     response = session.call("/dms/node/deployment/update/cancel", {"ID": key})
     if wait:
@@ -139,4 +130,3 @@ def cancel_update_if_active(session: Session, deployment: str, wait: bool, timeo
     session.show(response, f"{message}; {document['name']} keeps running until {DMS} stop {key[:8]}")
     if wait and document["update"]:
         session.exit(EXIT_TIMED_OUT)
-    return True

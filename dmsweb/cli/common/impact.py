@@ -1,4 +1,7 @@
-"""Shows which work a command affects. A person at a terminal is asked first; a script gets the warning and goes on."""
+"""Shows which work a command affects. A person at a terminal is asked first.
+
+A script gets the warning and goes on, unless data would be lost: that takes --yes.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +9,10 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
+import click
+
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.options import confirm
-from node.actors.rules.impact import AFFECTS_WORK, FIELD
+from node.actors.rules.impact import AFFECTS_WORK, DELETES_DATA, DELETES_FIELD, FIELD
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
@@ -27,23 +31,43 @@ def show_warnings(session: Session, warnings: Sequence[str]) -> None:
         session.output.log(f"warning: {warning}")
 
 
-def confirm_warnings(session: Session, warnings: Sequence[str]) -> None:
-    """Print warnings about a command that has not run yet. Raise Refusal if a person then declines it."""
-    show_warnings(session, warnings)
-    if warnings and can_prompt(session):
-        confirm("Continue?", code=AFFECTS_WORK)
+def confirm(session: Session, question: str, *, code: str) -> None:
+    """Ask a person at a terminal whether to go on, and raise Refusal if not. A script goes on."""
+    if can_prompt(session) and not click.confirm(question, err=True):
+        raise Refusal(code, "nothing is changed", hint="--yes goes on without the question")
+
+
+def confirm_data_loss(session: Session, loss: str) -> None:
+    """Raise Refusal unless --yes or a person at a terminal accepts the loss. Every command that deletes asks here."""
+    if session.yes:
+        return
+    if not can_prompt(session):
+        raise Refusal(
+            DELETES_DATA, f"nothing is changed: {loss}", status=409, hint="--yes goes on all the same"
+        )
+    confirm(session, f"{loss}\nContinue?", code=DELETES_DATA)
+
+
+def confirm_warnings(session: Session, warnings: Sequence[str], *, deletes: bool = False) -> None:
+    """Print warnings about a command that has not run yet. Raise Refusal if it may not go on."""
+    if warnings and deletes and not session.yes:
+        confirm_data_loss(session, "; ".join(warnings))
+    elif warnings:
+        show_warnings(session, warnings)
+        confirm(session, "Continue?", code=AFFECTS_WORK)
 
 
 def run_confirmed(session: Session, attempt: Callable[[bool], tuple[Result, Sequence[str]]]) -> Result:
     """Run a command. `attempt` gets whether to ask first, and returns the result with the warnings."""
     accepted: list[str] = []
     try:
-        result, warnings = attempt(can_prompt(session))
+        result, warnings = attempt(not session.yes)
     except Refusal as refusal:
         if refusal.code != AFFECTS_WORK:
             raise
-        accepted = refusal.to_problem()[FIELD]
-        confirm_warnings(session, accepted)
+        problem = refusal.to_problem()
+        accepted = problem[FIELD]
+        confirm_warnings(session, accepted, deletes=problem.get(DELETES_FIELD, False))
         result, warnings = attempt(False)
     show_warnings(session, [warning for warning in warnings if warning not in accepted])
     return result

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
 
-from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_span_seconds
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -86,9 +84,3 @@ class Size(click.ParamType[int]):
             return parse_bytes(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-
-
-def confirm(question: str, *, code: str) -> None:
-    """Ask a person at a terminal whether to go on, and raise Refusal if not. A script has its warning, and goes on."""
-    if sys.stdin.isatty() and not click.confirm(question, err=True):
-        raise Refusal(code, "nothing is changed", hint="--yes goes on without the question")

@@ -25,6 +25,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
+from dmsweb.cli.common.options import Command
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.help.table import spell_command
@@ -57,7 +58,7 @@ class Session(SiteSession):
     interrupted: bool = False
     # After `compose`, this returns the name of the project, and the words of a verb name only its services.
     project: Callable[[], str] | None = None
-    # --yes: nobody is asked before a command that affects waiting work.
+    # --yes: nobody is asked before a command that affects waiting work or deletes data.
     yes: bool = False
     _client: Transport | None = None
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
@@ -186,6 +187,11 @@ def add_output_option(command: click.Command) -> None:
 
 def _record_yes(ctx: click.Context, option: click.Parameter, value: bool) -> None:
     ctx.ensure_object(Session).yes |= value
+
+
+def make_yes_option(help: str) -> Callable[[Command], Command]:
+    """Return --yes for a command whose help shows it."""
+    return click.option("--yes", is_flag=True, expose_value=False, callback=_record_yes, help=help)
 
 
 def add_yes_option(command: click.Command) -> None:

@@ -13,7 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL, Desired
 from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confirmation
-from dmsweb.cli.change.versions import cancel_update_if_active
+from dmsweb.cli.change.versions import cancel_update
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
 from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
@@ -60,16 +60,34 @@ def _build_grace_field(grace: float | None) -> dict[str, float]:
 
 @cli_command(
     "cancel",
-    help="End a deployment in any phase, whether it waits, starts or runs. "
-    "During an update, roll the update back instead.",
+    help="Roll back the update in progress, or end a job or a deployment that has not started yet. "
+    "A running service stays; `stop` stops it.",
 )
 @click.argument("deployment", shell_complete=complete_deployment_names)
 @_wait_option
 @_timeout_option
 def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/deployment/shutdown, which works in every phase, or /dms/node/deployment/update/cancel."""
-    if not cancel_update_if_active(session, deployment, wait, timeout):
+    """Invoke /dms/node/deployment/update/cancel, or else /dms/node/deployment/shutdown."""
+    document = session.deployment(deployment)
+    if document.get("update"):
+        cancel_update(session, document, wait, timeout)
+    elif _has_started_service(document):
+        # The update that somebody wants to cancel may have ended a moment ago.
+        raise Refusal(
+            "no_update",
+            f"{document['name']} has no update to cancel, and stays as it is",
+            status=409,
+            hint=f"{DMS} deployments rollback {deployment} goes back a version, and {DMS} stop {deployment} stops it",
+        )
+    else:
         _stop_deployment(session, deployment, wait, timeout)
+
+
+def _has_started_service(document: answers.DeploymentDetail) -> bool:
+    specs = document["ensemble"]["V1"]["allocations"].values()
+    # A service outside its running hours has ended for now.
+    has_started = document["running_at"] or document["asleep_at"] or document["status"] in TERMINAL
+    return bool(has_started) and any(spec["type"] == "service" for spec in specs)
 
 
 def _stop_deployment(
@@ -147,8 +165,8 @@ def _describe_stop_outcome(response: answers.DeploymentStatusResponse) -> str:
 
 @cli_command(
     "delete",
-    help="Delete a deployment that has ended, with its logs, tokens and containers. Volumes with a name keep their "
-    "data, unless you give --volumes. Unnamed volumes are deleted with the last deployment of this name.",
+    help="Delete a deployment that has ended, with its logs, tokens and containers. Its volumes keep their "
+    "data, unless you give --volumes.",
 )
 @deployment_argument
 @click.option("--stop", "stops", is_flag=True, help="Stop it first, if it has not ended.")
@@ -183,22 +201,22 @@ def delete(
     session.show(response, lambda out: None)
 
 
-@cli_command("rm", help="Delete deployments that have ended, as `delete` does. Their named volumes stay.")
+@cli_command("rm", help="Delete deployments that have ended, as `delete` does. Their volumes stay.")
 @deployments_argument
 @click.option("--force", "-f", is_flag=True, help="Stop those first that have not ended.")
 @click.option(
-    "--volumes", "-v", is_flag=True, expose_value=False, help="Has no effect: unnamed volumes always go."
+    "--volumes", "-v", "unnamed", is_flag=True, help="Also delete the unnamed volumes that they have created."
 )
 @click.option(
     "--timeout", type=Seconds(0), default=120.0, help="Seconds to wait for a stop; then exit code 3."
 )
-def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: float) -> None:
+def rm(session: Session, deployments: tuple[str, ...], force: bool, unnamed: bool, timeout: float) -> None:
     """Delete each deployment, also after one was refused. With --json, `Deleted` and `Refused` have the answers."""
     deleted, refused = [], []
     for key in deployments:
         try:
             deleted.append(
-                _delete_deployment(session, key, stops=force, volumes=False, dry_run=False, timeout=timeout)
+                _delete_deployment(session, key, stops=force, unnamed=unnamed, dry_run=False, timeout=timeout)
             )
         except Refusal as refusal:
             problem = refusal.to_problem()
@@ -216,7 +234,8 @@ def _delete_deployment(
     deployment: str,
     *,
     stops: bool,
-    volumes: bool,
+    volumes: bool = False,
+    unnamed: bool = False,
     dry_run: bool,
     timeout: float,
     grace: float | None = None,
@@ -224,6 +243,8 @@ def _delete_deployment(
     """Delete a deployment, tell people what went with it, and return the site's answer."""
     name = deployment if session.json else fetch_display_name(session, deployment)
     payload: dict[str, object] = {"ID": deployment} | ({"WithVolumes": True} if volumes else {})
+    if unnamed:
+        payload["WithUnnamedVolumes"] = True
     if stops and not dry_run:
         # Nothing is stopped for somebody who may not delete it.
         payload["ID"] = key = session.call(DELETE, payload | {"DryRun": True})["ID"]
@@ -274,8 +295,7 @@ def _print_deleted_volumes(
 @cli_command(
     "prune",
     help="Delete all your ended deployments (--all), or those that ended before a time (--before). "
-    "Those with results that were never downloaded stay. "
-    "Unnamed volumes are deleted with the last deployment of their name.",
+    "Those with results that were never downloaded stay, and so do volumes.",
 )
 @click.option(
     "--before",
@@ -287,9 +307,17 @@ def _print_deleted_volumes(
 @click.option(
     "--all-owners", is_flag=True, help="Delete the deployments of all people; only for administrators."
 )
+@click.option(
+    "--volumes", "unnamed", is_flag=True, help="Also delete the unnamed volumes that they have created."
+)
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 @call_and_print(
-    "/dms/node/deployment/prune", Before="before", All="everything", AllOwners="all_owners", DryRun="dry_run"
+    "/dms/node/deployment/prune",
+    Before="before",
+    All="everything",
+    AllOwners="all_owners",
+    WithUnnamedVolumes="unnamed",
+    DryRun="dry_run",
 )
 def prune(out: Output, answer: answers.PruneResponse, dry_run: bool) -> None:
     for key in answer["Deployments"]:

@@ -10,16 +10,25 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.impact import confirm_data_loss
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
-from dmsweb.cli.common.session import Session, build_node_request, cli_command, create_command_group
+from dmsweb.cli.common.session import (
+    Session,
+    build_node_request,
+    cli_command,
+    create_command_group,
+    make_yes_option,
+)
 from dmsweb.client import answers
 from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
+from node.actors.rules.impact import DELETES_DATA
 from node.machine.rules.quantities import format_mebibytes
+from node.pages.rules.formats import format_count
 
 volume = create_command_group(
     "volumes",
-    help="Fill, sync, copy, back up, publish or delete volumes. A named volume stays until somebody deletes it.",
+    help="Fill, sync, copy, back up, publish or delete volumes. A volume stays until somebody deletes it.",
 )
 
 
@@ -47,6 +56,7 @@ def _build_volume_row(item: answers.VolumeItem) -> list[str]:
     users = [
         *(name[:8] + name[64:] for name in item["MountedBy"]),
         *item.get("Later", ()),
+        *(f"{name} (stopped)" for name in item.get("Stopped", {}).values()),
         *_describe_hidden_mounts(item),
     ]
     cells = [item["Name"] + marks, _format_volume_size(item), item["Node"], _format_owner(item), item["Team"]]
@@ -125,14 +135,16 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             ),
         ]
         if unnamed := response.get("Unnamed"):
-            goes = f"goes with the last deployment called {unnamed['Deployment']}"
-            rows.insert(1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']}; {goes}"))
+            rows.insert(
+                1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']} in {unnamed['Deployment']}")
+            )
         rows += [("mounted by", f"{text} that you may not see") for text in _describe_hidden_mounts(response)]
         rows += [("later mounted by", text) for text in response.get("Later", ())]
+        rows += [("belongs to", f"{name} (stopped)") for name in response.get("Stopped", {}).values()]
         for title, text in rows:
             out.print_line(f"{title + ':':20} {text}")
         if not response["Mounts"]:
-            if not response.get("Others"):
+            if not (response.get("Others") or response.get("Stopped")):
                 out.print_line("no unfinished deployment mounts it")
             return
         out.print_line()
@@ -156,9 +168,16 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
     group=volume,
 )
 @volume_selector_options
+@make_yes_option("Delete it although it belongs to a stopped deployment.")
 def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
-    payload = build_volume_selector(name, number, Owner=owner)
-    response = session.call("/dms/node/volume/delete", build_node_request(node, payload))
+    request = build_node_request(node, build_volume_selector(name, number, Owner=owner))
+    try:
+        response = session.call("/dms/node/volume/delete", request)
+    except Refusal as refusal:
+        if refusal.code != DELETES_DATA:
+            raise
+        confirm_data_loss(session, refusal.detail)
+        response = session.call("/dms/node/volume/delete", request | {"Force": True})
     text = (
         f"{name} on {response['Node']} is deleted; "
         f"{format_mebibytes(response['UsedBytes'])} will be free in a moment"
@@ -166,6 +185,31 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
     if response.get("KeepsResults"):
         text = f"the unused uploads in {name} on {response['Node']} are deleted; results stay with their jobs"
     session.show(response, text)
+
+
+@cli_command(
+    "prune", help="Delete your unnamed volumes that no running or stopped deployment uses.", group=volume
+)
+@make_yes_option("Delete them without asking.")
+def prune(session: Session) -> None:
+    owner = session.get("/me/")["did"]
+    volumes: list[answers.VolumeItem] = session.whole("/dms/node/volume/list", "Volumes")["Volumes"]
+    unused = [
+        item for item in volumes if item["Owner"] == owner and item.get("Unnamed") and not _is_in_use(item)
+    ]
+    names = [item["Name"] for item in unused]
+    if unused:
+        confirm_data_loss(session, f"these volumes would be deleted with their files: {', '.join(names)}")
+    for item in unused:
+        session.call("/dms/node/volume/delete", {"Name": item["Name"], "ID": item["ID"]})
+    freed = format_mebibytes(sum(item["UsedBytes"] for item in unused))
+    session.show(
+        {"Deleted": names}, f"deleted {format_count(len(names), 'volume')}; {freed} will be free in a moment"
+    )
+
+
+def _is_in_use(item: answers.VolumeItem) -> bool:
+    return any(map(item.get, ("MountedBy", "Later", "Stopped", "Others", "HalfMade")))
 
 
 @cli_command(

@@ -82,9 +82,7 @@ for _same in (up, ps, ls, logs, execute, stop, start, restart, scale, port, top,
     compose.add_command(_same)
 
 
-@cli_command(
-    "down", help="Stop the project and delete its deployment. Its named volumes stay.", group=compose
-)
+@cli_command("down", help="Stop the project and delete its deployment. Its volumes stay.", group=compose)
 @click.option(
     "--volumes", "-v", is_flag=True, help="Also delete its volumes, except those of the project's folders."
 )

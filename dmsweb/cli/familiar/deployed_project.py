@@ -8,7 +8,7 @@ from dataclasses import replace
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common.options import confirm
+from dmsweb.cli.common.impact import confirm
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import (
     PROJECT,
@@ -70,7 +70,7 @@ class DeployedProject:
             f"To go on with that data, first copy each: {DMS} volumes copy {former[0]} --as {renamed}"
         )
         if not yes:
-            confirm("Begin with empty volumes?", code="former_volumes")
+            confirm(self._session, "Begin with empty volumes?", code="former_volumes")
 
     def fetch_ended_instances(self, services: Container[str]) -> dict[str, tuple[int, int]]:
         """Return the version and the attempt of each instance of these services that has ended."""

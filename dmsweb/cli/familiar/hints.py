@@ -52,7 +52,6 @@ ALTERNATIVE_HINTS = {
     **dict.fromkeys(("history", "image history"), _LAYERS),
     "search": f"{DMS} machines image list lists the images here; search a registry on its own pages",
     "system": f"{DMS} deployments prune --all deletes what has ended, and {DMS} machines resources shows what is used",
-    "volumes prune": f"{DMS} volumes list lists the volumes, and {DMS} volumes delete NAME deletes one",
     "image prune": f"{DMS} machines image list lists the images, and {DMS} machines image delete NAME deletes one",
     "compose kill -s": f"send it from inside: {DMS} compose exec SERVICE kill -HUP 1",
     "compose --dry-run": f"write it after the command: {DMS} compose up --dry-run",

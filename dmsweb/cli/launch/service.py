@@ -10,9 +10,9 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DEFAULT_PORT, DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.impact import confirm_warnings, show_warnings
+from dmsweb.cli.common.impact import confirm_data_loss, confirm_warnings, show_warnings
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.common.session import Session, cli_command, make_yes_option
 
 Result = TypeVar("Result")
 
@@ -108,17 +108,17 @@ def upgrade(session: Session) -> None:
     local_only=True,
 )
 @click.option("--purge", is_flag=True, help="Delete the data, the workloads, the database and the user, too.")
-@click.option("--yes", is_flag=True, help="Do not ask before data is deleted.")
-def uninstall(session: Session, purge: bool, yes: bool) -> None:
+@make_yes_option("Do not ask before data is deleted.")
+def uninstall(session: Session, purge: bool) -> None:
     """Remove the service."""
+    from dmsweb.launch.affected_work import DATA_ONLY, PURGE
     from dmsweb.launch.service.installation import preview_uninstall, uninstall
 
-    warnings = preview_uninstall(purge=purge)
-    if purge and not yes:
-        show_warnings(session, warnings)
-        click.confirm("Delete the site with its keys, deployments and volumes?", abort=True, err=True)
-    else:
-        confirm_warnings(session, warnings)
+    if purge:
+        show_warnings(session, preview_uninstall(PURGE))
+        confirm_data_loss(session, "the site would be deleted with its keys, deployments and volumes")
+    elif warnings := preview_uninstall():
+        confirm_warnings(session, warnings, deletes=bool(preview_uninstall(DATA_ONLY)))
     report = _run_install_step(lambda: uninstall(session.output.log, purge=purge))
     session.show(report, "removed" if purge else f"removed; the data is in {report['home']}")
 

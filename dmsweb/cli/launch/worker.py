@@ -147,6 +147,11 @@ def _read_last_log_line(log: Any) -> str:
     return read_last_log_line(log)
 
 
+def _preview_leaving(*options: str) -> list[str]:
+    command = [sys.executable, *affected_work.ARGUMENTS, *options]
+    return affected_work.read_warnings(subprocess.run(command, capture_output=True, text=True, check=False))
+
+
 def _leave_site(session: Session, home: Home) -> dict[str, Any]:
     """Withdraw the node's offer from the site, stop the worker, and delete the site's addresses from this home."""
     addresses = site_addresses.load_addresses(home)
@@ -159,10 +164,8 @@ def _leave_site(session: Session, home: Home) -> dict[str, Any]:
         )
     import json
 
-    preview = subprocess.run(
-        [sys.executable, *affected_work.ARGUMENTS], capture_output=True, text=True, check=False
-    )
-    confirm_warnings(session, affected_work.read_warnings(preview))
+    if warnings := _preview_leaving():
+        confirm_warnings(session, warnings, deletes=bool(_preview_leaving(affected_work.DATA_ONLY)))
     process = subprocess.run(
         [sys.executable, "-P", "-m", "dmsweb.launch.leaving"],
         env={**os.environ, **(addresses.to_environment() if addresses else {})},

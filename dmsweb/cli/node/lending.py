@@ -12,9 +12,10 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.rules.guest_disk import DISK_LABELS, describe_cleared_caches
-from dmsweb.cli.common.options import Seconds, confirm
+from dmsweb.cli.common.impact import confirm_data_loss
+from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, build_table
-from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.common.session import Session, cli_command, make_yes_option
 from dmsweb.client import answers
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_core_number, format_gib
@@ -37,7 +38,7 @@ from node.pages.rules.states import get_state_label
 @click.option("--until", type=click.DateTime(["%H:%M"]), metavar="HH:MM", help="Resume at this time of day.")
 @click.option("--node", default="", metavar="NAME", help="Only this machine; default: all of the site.")
 @click.option("--dry-run", is_flag=True, help="With clean: only name what would be removed.")
-@click.option("--yes", is_flag=True, help="With clean: do not ask first.")
+@make_yes_option("With clean: do not ask first.")
 def lending(
     session: Session,
     action: str | None,
@@ -47,7 +48,6 @@ def lending(
     until: datetime | None,
     node: str,
     dry_run: bool,
-    yes: bool,
 ) -> None:
     """Invoke /dms/node/onboarding/lending/status, or another behavior beside it."""
     if action != "pause" and (evict or duration_s or until):
@@ -57,7 +57,7 @@ def lending(
     if action == "clean":
         if not site:
             raise click.UsageError(f"name the site: {DMS} lending clean SITE")
-        _clean_up_after_site(session, site, dry_run=dry_run, ask=not yes)
+        _clean_up_after_site(session, site, dry_run=dry_run)
         return
     if dry_run:
         raise click.UsageError("--dry-run goes with `lending clean`")
@@ -78,17 +78,17 @@ def lending(
     session.show(response, partial(_print_lending, response))
 
 
-def _clean_up_after_site(session: Session, site: str, *, dry_run: bool, ask: bool) -> None:
+def _clean_up_after_site(session: Session, site: str, *, dry_run: bool) -> None:
     leftovers = session.call("/dms/node/onboarding/lending/clean", {"Site": site, "DryRun": True})
     status: answers.LendingResponse = session.call("/dms/node/onboarding/lending/status", {})
     disks = [disk for disk in status["Disk"] if disk["DID"] == leftovers["DID"]]
-    session.show(leftovers, partial(_print_leftovers, leftovers, disks))
+    if dry_run or not session.json:
+        session.show(leftovers, partial(_print_leftovers, leftovers, disks))
     if dry_run:
         return
-    if ask:
-        confirm("Remove all of this for good?", code="not_confirmed")
+    confirm_data_loss(session, f"all that {leftovers['Site']} has left here would be deleted for good")
     session.call("/dms/node/onboarding/lending/clean", {"Site": leftovers["DID"]})
-    session.output.log(f"the files of {leftovers['Site']} are being removed")
+    session.show(leftovers, lambda out: out.log(f"the files of {leftovers['Site']} are being removed"))
 
 
 def _clear_caches(session: Session, site: str, node: str) -> None:

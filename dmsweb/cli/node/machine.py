@@ -12,7 +12,13 @@ from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.impact import can_prompt
 from dmsweb.cli.common.options import FiniteNumber
 from dmsweb.cli.common.output import Output, Table, build_table
-from dmsweb.cli.common.session import Session, build_node_request, cli_command, target_node_option
+from dmsweb.cli.common.session import (
+    Session,
+    build_node_request,
+    cli_command,
+    make_yes_option,
+    target_node_option,
+)
 from dmsweb.client import answers
 from node.machine.rules.desktop import KEEP_AWAKE_EFFECT
 from node.machine.rules.quantities import format_byte_size, format_cores
@@ -136,6 +142,7 @@ def propose_onboarding(session: Session) -> None:
     "offboard", help="Withdraw this machine's offer and remove its kept containers; refused while work runs."
 )
 @target_node_option
+@make_yes_option("Do not ask before the files of kept containers are deleted.")
 @call_and_print("/dms/node/onboarding/offboard", Node="node")
 def offboard(node: str) -> str:
     return f"offboarded; {node or 'the machine'} offers nothing now"

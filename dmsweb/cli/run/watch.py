@@ -408,6 +408,6 @@ class RunWatcher:
             )
             return
         try:
-            self._session.call("/dms/node/deployment/delete", {"ID": self._key})
+            self._session.call("/dms/node/deployment/delete", {"ID": self._key, "WithUnnamedVolumes": True})
         except Refusal as refusal:
             self._progress.log(f"the deployment was not deleted: {refusal.detail}")

@@ -137,13 +137,12 @@ def upgrade(report: Callable[[str], None]) -> dict[str, Any]:
     }
 
 
-def preview_uninstall(*, purge: bool) -> list[str]:
-    """Return a warning about each piece of work that needs the service of this machine."""
+def preview_uninstall(*options: str) -> list[str]:
+    """Return a warning about each piece of work that needs this service. `affected_work` has the options."""
     _require_root_and_systemd()
     python = places.CURRENT / "bin" / "python"
     if not (places.UNIT.exists() and python.exists()):
         return []
-    options = [affected_work.PURGE] if purge else []
     return affected_work.read_warnings(places.run_as_service_user(python, *affected_work.ARGUMENTS, *options))
 
 

@@ -9,7 +9,9 @@ from typing import Final
 CONFIRM_HEADER: Final = "DMS-Confirm"
 ASK: Final = "ask"
 AFFECTS_WORK: Final = "affects_work"
+DELETES_DATA: Final = "deletes_data"
 FIELD: Final = "AffectedWork"
+DELETES_FIELD: Final = "DeletesData"
 WARNINGS_HEADER: Final = "DMS-Affected-Work"
 # By default, nginx takes 4 kB for all headers of a response.
 HEADER_MAX_BYTES: Final = 2_500

@@ -63,7 +63,7 @@ def chosen_services(side):
     side.run("up", "-d", "--no-deps", "web")
     yield side.inside("web", "echo $V"), side.inside("db", "echo $V; touch /kept")
     side.inside("web", "touch /lost")
-    side.run("up", "-d", "--no-deps", "--force-recreate", "web")
+    side.run("up", "-d", "--no-deps", "--force-recreate", "--yes", "web")
     yield side.inside("web", "ls /lost 2>/dev/null; :"), side.inside("db", "ls /kept")
     yield side.run("up", "-d", "nobody", check=False).returncode
 

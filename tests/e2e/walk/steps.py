@@ -207,8 +207,10 @@ def sleep_and_wake(walker: Walker, owner: Person) -> None:
         return bool(shown["asleep_at"]) and shown["status"] in ENDED
 
     wait_for(sleeps, timeout_s=COMMAND_MAX_S, what="its sleep", every_s=1)
-    walker.type(owner, "prune", "--all")
-    deleted = walker.type(owner, "volumes", "delete", *named(owner, owner.volume(DATA, project.node)))
+    walker.type(owner, "prune", "--all", "--yes")
+    deleted = walker.type(
+        owner, "volumes", "delete", "--yes", *named(owner, owner.volume(DATA, project.node))
+    )
     assert not deleted.done, "rule 1: a volume was deleted under work that sleeps"
     for stranger in (who for who in walker.people if not who.may("use", owner)):
         walker.append(stranger, owner)
@@ -228,7 +230,9 @@ def sleep_and_wake(walker: Walker, owner: Person) -> None:
 @step(DEPLOYMENT + "move", when=running, weight=2)
 def move(walker: Walker, owner: Person) -> None:
     who, target = walker.somebody(owner), OTHER[owner.project.node]
-    if not walker.type(who, "move", project_of(owner), "--to", target, allowed=who.oversees(owner)).done:
+    if not walker.type(
+        who, "move", "--yes", project_of(owner), "--to", target, allowed=who.oversees(owner)
+    ).done:
         return
     # The next row may reach either container.
     owner.project.container_rows.clear()
@@ -276,7 +280,7 @@ def take_down_what_is_not_up(walker: Walker, owner: Person) -> None:
 
 @step(DEPLOYMENT + "prune", weight=0.5)
 def prune(walker: Walker, owner: Person) -> None:
-    if walker.type(owner, "prune", "--all").done and stopped(owner):
+    if walker.type(owner, "prune", "--all", "--yes").done and stopped(owner):
         walker.follow(owner)
         assert not owner.project, "rule 3: the stopped project is still there"
 
@@ -309,7 +313,7 @@ def copy(walker: Walker, owner: Person) -> None:
     name, node = walker.chance.choice(
         [(source.name, OTHER[source.node]), (SPARE if source.name == DATA else DATA, source.node)]
     )
-    replaces = ("--replace",) * walker.sometimes(0.6)
+    replaces = ("--replace", "--yes") * walker.sometimes(0.6)
     words = ("volumes", "copy", *named(owner, source), "--as", name, "--to", node, *replaces, "--json")
     allowed = who is owner or (who.oversees(owner) and not replaces)
     if not (answer := walker.type(who, *words, allowed=allowed)).done:
@@ -333,7 +337,9 @@ def back_up(walker: Walker, owner: Person) -> None:
 @step(VOLUME + "restore", when=lambda owner: owner.backups, weight=2)
 def restore(walker: Walker, owner: Person) -> None:
     who, backup = walker.somebody(owner), walker.chance.choice(owner.backups)
-    how = walker.chance.choice([("--replace",), ("--replace",), (), ("--as", SPARE, "--replace")])
+    how = walker.chance.choice(
+        [("--replace", "--yes"), ("--replace", "--yes"), (), ("--as", SPARE, "--replace")]
+    )
     name = SPARE if SPARE in how else DATA
     if name == DATA and owner.running and walker.sometimes(0.7):
         stop(walker, owner, owner)
@@ -364,7 +370,7 @@ def fetch(walker: Walker, owner: Person) -> None:
 def delete_volume(walker: Walker, owner: Person) -> None:
     who, volume = walker.somebody(owner), walker.chance.choice(owner.volumes)
     allowed = who.may_with_volumes("manage", owner)
-    if walker.type(who, "volumes", "delete", *named(owner, volume), allowed=allowed).done:
+    if walker.type(who, "volumes", "delete", "--yes", *named(owner, volume), allowed=allowed).done:
         forget(owner, volume)
 
 

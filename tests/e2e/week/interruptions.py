@@ -332,7 +332,7 @@ def end_agreement(job: Job, wait_for_moment: Moment) -> None:
     lender, laptop = job.lender, job.homes.laptop
     with expect_resume(job):
         wait_for_moment(job)
-        lender.site.cli("machines", "peers", "end", laptop.site.did)
+        lender.site.cli("machines", "peers", "end", "--yes", laptop.site.did)
         job.attempt.wait_until_ended()
         wait_for(
             lambda: job.homes.read_job(job.id)["outcome"] or has_started_again(job),

@@ -81,7 +81,7 @@ def run_daily_work(sites, folder, task_count):
 
         db = on(home, make_ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))
         moved = typed("deploy", "--name", "db", "--wait", tree=db)["id"]
-        typed("move", moved, "--to", provider.document["peer_id"], "--wait")
+        typed("move", "--yes", moved, "--to", provider.document["peer_id"], "--wait")
         (rows,) = provider.home.glob("work/volumes/*/rows*/rows")
         wait_patiently(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
         typed("volumes", "backup", "rows", "--wait")

@@ -51,7 +51,7 @@ def check_end_and_new_invitation(site: BedSite, gone: BedSite, common: BedSite, 
     pinned = write_ensemble(folder, make_ensemble(a={"peer": get_peer_id(site)}))
     job = deploy(gone, pinned)["id"]
     assert check_capability(site, gone, "/public/hello") == 0
-    site.cli("peers", "end", gone.did)
+    site.cli("peers", "end", "--yes", gone.did)
 
     for path in ("/public/hello", "/public/status"):
         assert f"has ended its agreement with {gone.name} on" in get_refusal(gone, site, path)

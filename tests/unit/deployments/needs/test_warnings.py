@@ -12,8 +12,9 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments.messages import After
-from deployments.models import Dataset, Schedule
-from deployments.needs.commands import AT_RISK
+from deployments.models import Dataset, Deployment, Schedule
+from deployments.needs import data
+from deployments.needs.commands import AT_RISK, DELETES
 from deployments.needs.removal_warnings import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
 from deployments.operations.schedule.clock import advance_schedule
@@ -79,6 +80,37 @@ def test_commands_warn_about_a_sleeping_deployment_and_change_nothing_if_decline
     assert "lab wrote outside volumes is deleted" in preview_leaving(site.node)[0]
     assert preview_site_end(purge=True) == [f"{SLEEPER}it is deleted with what it wrote outside volumes"]
     assert Onboarding.objects.exists() and KeptContainer.objects.exists()
+
+
+def refuse_to_ask(caller, path, **payload):
+    with pytest.raises(Refusal) as raised:
+        collect_warnings(caller, path, ask_first=True, **payload)
+    return raised.value.to_problem()
+
+
+def test_refusal_says_whether_data_would_be_deleted(site):
+    sleeper = fall_asleep(start_notebook(site))
+    assert not refuse_to_ask(site.admin, "node/onboarding/offboard")["DeletesData"]
+    assert preview_leaving(site.node) and not preview_leaving(site.node, data_only=True)
+    keep_container(sleeper)
+    assert refuse_to_ask(site.admin, "node/onboarding/offboard")["DeletesData"]
+    assert preview_leaving(site.node, data_only=True)
+
+
+def test_each_behavior_that_can_delete_data_needs_confirmation_or_is_called_delete():
+    losses = {data.find_container_needs, data.find_results_needs, data.find_volume_needs}
+    for path, finders in AT_RISK.items():
+        assert path.endswith("/delete") or losses.intersection(finders) <= set(DELETES.get(path, ())), path
+
+
+def test_replacement_asks_before_an_unchanged_service_loses_its_files(site):
+    request = {"Name": "shop", "Ensemble": make_service_ensemble(web=make_service())}
+    run_until_settled(Deployment.objects.get(pk=site.ask(site.alice, "new", **request)["EnsembleID"]))
+    problem = refuse_to_ask(site.alice, "node/deployment/new", Replace=True, **request)
+    assert problem["DeletesData"] and "web wrote outside volumes" in problem["detail"]
+    request["Ensemble"]["allocations"]["web"]["execution"]["cmd"] = ["sleep", "2"]
+    collect_warnings(site.alice, "node/deployment/new", ask_first=True, Replace=True, **request)
+    assert Deployment.objects.count() == 2
 
 
 def test_only_new_losses_are_reported(site):

@@ -14,6 +14,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import format_service_urls
 from dmsweb.cli.main import run
 from node.actors.dispatch import get_behavior
+from node.actors.impact import build_impact_refusal
 from tests.support.require import ROOT
 
 DECLARED = [
@@ -107,3 +108,54 @@ def test_a_service_has_a_web_address_for_each_port_that_may_speak_http():
     assert format_service_urls(session, [row | {"exposed": "8080 5432"}]) == [
         "open web in a browser, with your login: http://site/deployments/abc/open/web/8080/"
     ]
+
+
+@pytest.mark.parametrize(
+    ("deletes", "options", "done"),
+    [(True, [], False), (True, ["--json"], False), (True, ["--yes"], True), (False, [], True)],
+)
+def test_script_needs_yes_only_if_data_would_be_deleted(monkeypatch, capsys, deletes, options, done):
+    carried_out = []
+
+    def call(path, payload, *, timeout_s, ask_first):
+        if ask_first:
+            raise build_impact_refusal(["shop loses something"], deletes=deletes)
+        carried_out.append(path)
+        return {"AffectedWork": ["shop loses something"]}
+
+    monkeypatch.setattr(Session, "client", SimpleNamespace(call=call))
+    assert (run(["machines", "offboard", *options]) == 0) == done == bool(carried_out)
+    printed = "".join(capsys.readouterr())
+    assert "shop loses something" in printed and ("--yes" in printed) != done
+
+
+def test_script_needs_yes_to_clean_up_after_a_site(site, capsys):
+    site.answer = {
+        "DID": "did:key:z",
+        "Site": "lab",
+        "Disk": [],
+        "Deployments": [],
+        "Volumes": [],
+        "Images": [],
+    }
+    deletion = ("/dms/node/onboarding/lending/clean", {"Site": "did:key:z"})
+    assert run(["lending", "clean", "lab"]) == 1
+    assert "--yes" in capsys.readouterr().err and deletion not in site.asked
+    assert run(["lending", "clean", "lab", "--yes"]) == 0 and deletion in site.asked
+
+
+@pytest.mark.parametrize(
+    ("kind", "running_at", "stops"),
+    [("service", "today", False), ("service", None, True), ("task", "today", True)],
+)
+def test_cancel_without_an_update_stops_no_running_service(site, monkeypatch, kind, running_at, stops):
+    document = {
+        "name": "shop",
+        "id": "a" * 64,
+        "status": "Running",
+        "running_at": running_at,
+        "asleep_at": None,
+        "ensemble": {"V1": {"allocations": {"web": {"type": kind}}}},
+    }
+    monkeypatch.setattr(Session, "deployment", lambda session, name: document)
+    assert (run(["deployments", "cancel", "shop", "--json"]) == 0) == stops == bool(site.asked)

@@ -1,4 +1,4 @@
-"""Commands change only what their options name, and a terminal asks before an unchanged service loses files."""
+"""Commands change only what their options name, and ask before an unchanged service loses files."""
 
 from __future__ import annotations
 
@@ -36,17 +36,20 @@ def test_option_and_its_reset_exclude_each_other() -> None:
         build_reset_fields(["on"], on="gpu-pc", own_machines=False, max_runtime=None)
 
 
-def test_discarding_files_is_confirmed_only_on_a_terminal_without_yes(
+def test_discarding_files_needs_yes_or_an_answer_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stderr", Terminal())
-    monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
-    confirm_discarding_files(Session(), ["db"], yes=False)
-    monkeypatch.setattr(sys, "stdin", Terminal("n\n"))
-    confirm_discarding_files(Session(), ["db"], yes=True)
-    confirm_discarding_files(Session(), [], yes=False)
+    monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
+    confirm_discarding_files(Session(yes=True), ["db"])
+    confirm_discarding_files(Session(), [])
+    with pytest.raises(Refusal, match="db wrote outside volumes") as refused:
+        confirm_discarding_files(Session(), ["db"])
+    assert "--yes" in refused.value.hint
+    monkeypatch.setattr(sys, "stdin", Terminal("y\nn\n"))
+    confirm_discarding_files(Session(), ["db"])
     with pytest.raises(Refusal, match="nothing is changed"):
-        confirm_discarding_files(Session(), ["db"], yes=False)
+        confirm_discarding_files(Session(), ["db"])
 
 
 @pytest.mark.parametrize(("name", "level"), [("bob", "manage"), ("carol", "see")])

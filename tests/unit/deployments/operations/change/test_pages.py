@@ -237,3 +237,13 @@ def test_service_card_links_to_a_form_that_edits_ports_and_volumes(scene: Scene,
     assert [(one.public, one.private) for one in made.find_allocation_node("web").ports] == [(20080, 80)]
     assert [(one.src, one.read_only) for one in made.allocations["web"].volumes] == [("up", True)]
     assert "Public ports</strong>" in review.text and "Volume at /up</strong>" in review.text
+
+
+@pytest.mark.parametrize("name_in_file", ["", "name: other\n"], ids=["named by its folder", "named by -p"])
+def test_unchanged_compose_file_keeps_its_volume(scene: Scene, name_in_file: str) -> None:
+    compose = "services: {db: {image: 'db:1', cpus: 0.1, volumes: ['data:/data']}}\nvolumes: {data: }\n"
+    scene.key = scene.ask("new", Ensemble=f"name: shop\n{compose}", Name="production")["EnsembleID"]
+    scene.work()
+    shown = Pages(scene).post("change/", source=name_in_file + compose, base=1)
+    db = parse_ensemble(shown.context["draft"].text).require_ensemble().allocations["db"]
+    assert [volume.src for volume in db.volumes] == ["shop_data"]

@@ -6,19 +6,25 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.test import Client
+from django.urls import reverse
 from django.utils import timezone
 
 from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.operations.cleanup.removal import delete_ended_deployments, prune_old_deployments
+from deployments.operations.cleanup.removal import prune_old_deployments, purge_deleted_deployments
 from deployments.rules import states
 from deployments.storage.volume.selectors import list_volume_mounts
 from deployments.storage.volume.unnamed import (
     claim_unnamed_volumes,
-    list_cascading_volumes,
     record_unused_volumes,
 )
+from dmsweb.accounts.models import User
+from dmsweb.accounts.services import create_user
+from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Volume
 from tests.support.deployments import factories
 
@@ -44,10 +50,12 @@ def test_job_inherits_an_unnamed_volume_only_from_the_same_known_person(
     assert len(names) == (1 if same else 2)
 
 
-def version(node: Node, owner: Identity, path: str = "/db", service: str = "db", **more: Any) -> Deployment:
+def version(
+    node: Node, owner: Identity, path: str = "/db", service: str = "db", kind: str = "task", **more: Any
+) -> Deployment:
     """Return a deployment called shop whose service has started with an unnamed volume at `path`."""
     made = factories.submit_ensemble(
-        node, owner, factories.make_ensemble({service: factories.make_allocation(**more)}), name="shop"
+        node, owner, factories.make_ensemble({service: factories.make_allocation(kind, **more)}), name="shop"
     )
     deployment_advance(made.pk)
     allocation = made.allocations.get()
@@ -77,26 +85,73 @@ def test_a_new_version_says_which_volume_it_leaves_unused(path: str, service: st
     )
 
 
-def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None:
-    node, ann, ben = factories.make_node(), factories.make_owner("ann"), factories.make_owner("ben")
-    end(first := version(node, ann))
-    end(second := version(node, ann), version(node, ben))
-    assert list_cascading_volumes(Deployment.objects.filter(pk=second.pk)) == []
-    assert list_cascading_volumes(Deployment.objects.filter(owner=ann)) == [
-        Volume.objects.get(owner=ann).name
-    ]
-    delete_ended_deployments([first.pk, second.pk], actor="")
-    assert [row.owner for row in Volume.objects.filter(delete_wanted=False)] == [ben]
+def ask(owner: Identity, verb: str, **payload: object) -> dict[str, Any]:
+    return invoke(identity=owner, path=f"/dms/node/{verb}", payload=payload, source="rest").wire()
 
 
-def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -> None:
-    node, owner = factories.make_node(), factories.make_owner()
-    end(version(node, owner))
-    factories.submit_ensemble(
-        node, owner, factories.make_ensemble({"db": factories.make_allocation()}), name="shop"
+@pytest.fixture
+def node() -> Node:
+    return factories.make_node()
+
+
+@pytest.fixture
+def ann(node: Node) -> Identity:
+    return ensure_user_identity(create_user("ann"))
+
+
+@pytest.mark.parametrize("how", ["delete", "prune", "retention"])
+def test_unnamed_volume_outlives_its_last_deployment(how: str, node: Node, ann: Identity) -> None:
+    end(shop := version(node, ann))
+    name = Volume.objects.get().name
+    if how == "delete":
+        assert ask(ann, "deployment/delete", ID=shop.pk)["RemainingVolumes"] == [name]
+    elif how == "prune":
+        ask(ann, "deployment/prune", All=True)
+    else:
+        prune_old_deployments(timezone.now() + timedelta(days=91))
+    assert purge_deleted_deployments(lambda key: None) == 1
+    assert [volume["Name"] for volume in ask(ann, "volume/list")["Volumes"]] == [name]
+    assert ask(ann, "volume/delete", Name=name)["OK"]
+
+
+def test_deletion_with_unnamed_volumes_spares_inherited_ones_and_those_of_others(
+    node: Node, ann: Identity
+) -> None:
+    end(first := version(node, ann), version(factories.make_node(), factories.make_owner("ben")))
+    ask(ann, "deployment/delete", ID=first.pk)
+    end(heir := version(node, ann))
+    assert ask(ann, "deployment/delete", ID=heir.pk, WithUnnamedVolumes=True)["Volumes"] == []
+
+    end(creator := version(node, ann, "/cache"))
+    deleted = ask(ann, "deployment/delete", ID=creator.pk, WithUnnamedVolumes=True)["Volumes"]
+    assert deleted == [Volume.objects.get(delete_wanted=True, destination="/cache").name]
+    end(version(node, ann, "/logs"))
+    assert len(ask(ann, "deployment/prune", All=True, WithUnnamedVolumes=True)["Volumes"]) == 1
+    assert (
+        list(Volume.objects.filter(delete_wanted=False).values_list("destination", flat=True)) == ["/db"] * 2
     )
-    assert prune_old_deployments(timezone.now() + timedelta(days=91)) == 1
+
+
+@pytest.mark.parametrize("kind", ["service", "task"])
+def test_volume_of_a_stopped_deployment_is_listed_as_its_own_and_needs_force(
+    kind: str, node: Node, ann: Identity, client: Client
+) -> None:
+    end(version(node, ann, kind=kind))
+    end(shop := version(node, ann, kind=kind))
+    if kind == "task":
+        assert ask(ann, "volume/list")["Volumes"][0]["Stopped"] == {}  # it has finished
+        Deployment.objects.update(desired=states.Desired.STOP)
+    (volume,) = ask(ann, "volume/list")["Volumes"]
+    assert volume["Stopped"] == {shop.pk: "shop"}
+    with pytest.raises(Refusal, match="has the data of shop, which is stopped"):
+        ask(ann, "volume/delete", Name=volume["Name"])
+    client.force_login(User.objects.get(username="ann"))
+    assert "shop</a> (stopped)" in client.get(reverse("volumes")).text
+    assert 'name="force"' in client.get(reverse("volume", args=[volume["ID"]])).text
+    client.post(delete := reverse("volume-delete", args=[volume["ID"]]))
     assert not Volume.objects.get().delete_wanted
+    client.post(delete, {"force": "1"})
+    assert Volume.objects.get().delete_wanted
 
 
 def test_mount_without_reserved_disk_is_limited_by_the_offer_of_the_node() -> None:
