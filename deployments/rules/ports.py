@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
+
+from deployments.spec.formats.answers import GivenPort
+from node.machine.rules.binding import is_loopback
+
+CLOSED_ADDRESS: Final = "127.0.0.1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,3 +24,16 @@ class PortBinding:
     private: int
     protocol: str = "tcp"
     address: str = ""
+
+
+def close_ports(ports: Iterable[GivenPort]) -> list[GivenPort]:
+    """Return the ports with an address that no other machine reaches. They keep their numbers."""
+    return [
+        port if is_loopback(port.get("address", "")) else {**port, "address": CLOSED_ADDRESS, "closed": True}
+        for port in ports
+    ]
+
+
+def has_closed_port(ports: Iterable[GivenPort]) -> bool:
+    """Say whether `close_ports` has changed one of the ports."""
+    return any(port.get("closed") for port in ports)

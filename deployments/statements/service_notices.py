@@ -6,7 +6,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement, statement
 from deployments.lifecycle.rights.rules import RESTRICTIONS_TEXT
 from deployments.rules.limit_hints import DISK
-from node.allowance.rules import DEFAULT_RIGHTS
+from node.allowance.rules import DEFAULT_RIGHTS, PUBLIC_PORTS
 from node.machine.rules.quantities import format_byte_size
 
 
@@ -37,6 +37,17 @@ class DefaultRightsWithdrawn(Statement):
 
     def describe(self) -> str:
         return f"the allowance {DEFAULT_RIGHTS} is withdrawn: it runs {RESTRICTIONS_TEXT}"
+
+
+@statement("public_ports_closed")
+class PublicPortsClosed(Statement):
+    """A guest starts without the allowance to open ports in the machine's network."""
+
+    def describe(self) -> str:
+        return (
+            "its public ports are closed to other computers: use its web address or forward, "
+            f"or ask the machine's owner to run: {DMS} machines allow {PUBLIC_PORTS}"
+        )
 
 
 @statement("pre_stop_hooks_failed")

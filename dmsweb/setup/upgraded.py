@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
@@ -18,13 +18,18 @@ from django.db.models import QuerySet
 from capabilities.people.models import RoleHolding
 from capabilities.selectors import get_site_context
 from deployments.lifecycle.version.selectors import find_readable_ensemble
-from deployments.models import Deployment, Job, Sharing, Transfer, WebAddress
+from deployments.models import Allocation, Deployment, Job, Sharing, Transfer, WebAddress
+from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
+from deployments.storage.image.rules import OWN
+from deployments.storage.image.selectors import list_instance_images
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
-from node.models import Allowance, LoggerSettings, Node, Peer, SiteSettings, Volume
+from node.allowance.rules import PUBLIC_PORTS, build_image_allowance, has_allowance
+from node.image.rules import resolve_image_ids
+from node.models import Allowance, Image, LoggerSettings, Node, Peer, SiteSettings, Volume
 from node.peers.services.network import has_libp2p_only_peer
 
 # The site cannot tell that somebody has taken a step, so it names the steps for a while.
@@ -82,7 +87,41 @@ def _has_managers(upgraded_at: datetime) -> bool:
     )
 
 
+def _filter_older_guests(upgraded_at: datetime) -> QuerySet[Allocation]:
+    """Return the instances that other sites had here before the upgrade, and that run or may start again."""
+    return Allocation.objects.filter(
+        deployment__job__isnull=False,
+        deployment__status__in=UNFINISHED,
+        current=True,
+        created_at__lt=upgraded_at,
+    )
+
+
+def _list_guests_with_open_ports(upgraded_at: datetime) -> Iterable[str]:
+    return (
+        row.deployment.name
+        for row in _filter_older_guests(upgraded_at).exclude(ports=[]).select_related("deployment", "node")
+        if close_ports(row.ports) != row.ports and PUBLIC_PORTS not in row.node.allowances
+    )
+
+
+def _list_unoffered_guest_images(upgraded_at: datetime) -> Iterator[str]:
+    """Yield the names of the images that guests use, and that a machine's owner has added by hand."""
+    for node in Node.objects.all():
+        own = dict(Image.objects.filter(node=node, brought=False).values_list("image_id", "names"))
+        used = list_instance_images(_filter_older_guests(upgraded_at).filter(node=node))
+        for image_id in resolve_image_ids(used, own):
+            names = own[image_id]
+            if not any(
+                name.startswith(OWN) or has_allowance(node.allowances, build_image_allowance(name))
+                for name in names
+            ):
+                yield from names[:1]
+
+
 SIGNS: Final[Mapping[str, Sign]] = {
+    "guest_ports": _list_guests_with_open_ports,
+    "guest_images": _list_unoffered_guest_images,
     "operators": lambda _: RoleHolding.objects.filter(role__name="operator").exists(),
     "moved_volumes": lambda at: Transfer.objects.filter(
         update__isnull=False, state="done", created_at__lt=at

@@ -29,6 +29,7 @@ class AllowanceRequest(OnNode):
         alias="Path",
         max_length=600,
         description="With devices: the only device, such as /dev/dri; empty: all. "
+        "With images: the only image, such as thesis:1. "
         "With host_paths: the only path that may be mounted, such as /srv/media, or /srv/media:ro for "
         "reading. Empty: all paths.",
     )
@@ -37,7 +38,7 @@ class AllowanceRequest(OnNode):
         alias="For",
         max_length=100,
         description="Names or DIDs of people, ORGANISATION/TEAM, or everybody (includes other sites). "
-        "Empty: the caller.",
+        "Empty: the caller, or everybody for an allowance that only guests need.",
     )
     more: list[Annotated[str, Field(max_length=640)]] = Field(
         default_factory=list,
@@ -55,9 +56,7 @@ class AllowanceItem(Message):
     """One allowance of the node."""
 
     allowance: str = Field(alias="Allowance")
-    path: str = Field(
-        alias="Path", description="With host_paths and devices: the only path. Empty: all of them."
-    )
+    path: str = Field(alias="Path", description="The only path, device or image. Empty: all of them.")
     whom: str = Field(alias="For", description="A person's name, ORGANISATION/TEAM, or everybody.")
     did: str = Field(alias="DID", description="DID of the person; empty for a team and for everybody.")
     given_by: str = Field(alias="GivenBy")

@@ -21,15 +21,16 @@ class AllowanceForm(BehaviorForm):
     path = forms.CharField(
         required=False,
         max_length=600,
-        label="Path",
-        help_text="Applies only to folders and devices of the machine. Give one folder, such as /srv/media, or "
-        "/srv/media:ro to allow reading only, or one device, such as /dev/dri. Leave it empty to allow all of them.",
+        label="Path or image",
+        help_text="Applies only to folders, devices and images. Give one folder, such as /srv/media, or "
+        "/srv/media:ro to allow reading only, one device, such as /dev/dri, or one image, such as thesis:1. "
+        "Leave it empty to allow all of them.",
     )
     whom = forms.CharField(
         required=False,
         label="For",
         help_text="Names of people, or of teams as ORGANISATION/TEAM, separated by commas. Write everybody to include "
-        "other sites. Leave it empty to give the allowance to yourself.",
+        "other sites. Leave it empty to give the allowance to yourself, or one for guests to everybody.",
     )
     choices = tuple((name, meaning.lets) for name, meaning in ALLOWANCES.items())
 

@@ -1,13 +1,14 @@
 """The allowances that exist, how they are written, and which needs of a workload an allowance covers.
 
 An allowance is a name, such as `privileged`. Two can name a single path: `host_paths /srv/media`, or `host_paths
-/srv/media:ro` for reading, and `devices /dev/dri`. The needs of a workload have the same form, so that they can be
-compared.
+/srv/media:ro` for reading, and `devices /dev/dri`. In the same place, `images thesis:1` names a single image. The needs
+of a workload have the same form, so that they can be compared.
 """
 
 from __future__ import annotations
 
 import posixpath
+import re
 import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,16 +16,22 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
+from node.image.rules import normalize_image_name
 
 HOST_PATHS: Final = "host_paths"
 DEVICES: Final = "devices"
 DEFAULT_RIGHTS: Final = "default_rights"
 DOCKER_SOCKET: Final = "docker_socket"
+PUBLIC_PORTS: Final = "public_ports"
+IMAGES: Final = "images"
+# The site's own people do not need these, so they are always for everybody.
+FOR_GUESTS: Final = (PUBLIC_PORTS, IMAGES)
+IMAGE_NAME: Final = re.compile(r"[A-Za-z0-9][\w.:/@-]{0,499}", re.ASCII)
 DEVICE_FOLDER: Final = "/dev/"
 # The bid request of another site does not name its paths. The commit does, and is checked again.
 UNNAMED: Final = " ?"
 SOME_PATH: Final = f"{HOST_PATHS}{UNNAMED}"
-WITH_PATH: Final = (HOST_PATHS, DEVICES)
+WITH_PATH: Final = (HOST_PATHS, DEVICES, IMAGES)
 READ_ONLY, READ_WRITE = ":ro", ":rw"
 PATH_MAX: Final = 500
 EVERYBODY: Final = "everybody"
@@ -71,6 +78,14 @@ ALLOWANCES: Final[Mapping[str, AllowanceDescription]] = {
         lets="have Docker's default rights in place of the tight set, as chroot, sudo and ping need them",
         instead="do without raw sockets, chroot, device files and setuid programs",
     ),
+    PUBLIC_PORTS: AllowanceDescription(
+        lets="open ports in the machine's network as a guest",
+        instead="use the service's web address, or forward its port",
+    ),
+    IMAGES: AllowanceDescription(
+        lets="run and read the owner's images as a guest: all that were added by hand, or one",
+        instead="use an image from a registry, or send a build",
+    ),
 }
 
 
@@ -83,7 +98,7 @@ def describe_allowance(allowance: str) -> str:
     """Return what an allowance lets a workload do."""
     name, _, path = allowance.partition(" ")
     if path:
-        return f"{'use' if name == DEVICES else 'mount'} {path}"
+        return f"{'mount' if name == HOST_PATHS else 'use'} {path}"
     meaning = ALLOWANCES.get(name)
     return meaning.lets if meaning else "use an allowance that this release does not know"
 
@@ -104,6 +119,11 @@ def build_device_allowance(device: str) -> str:
     """Return the allowance for a device as an ensemble asks for it: for its path, or for all devices."""
     path = normalize_allowance_path(device.partition(":")[0])
     return f"{DEVICES} {path}" if path.startswith(DEVICE_FOLDER) else DEVICES
+
+
+def build_image_allowance(image: str) -> str:
+    """Return the allowance that offers the image of this name to guests."""
+    return f"{IMAGES} {normalize_image_name(image)}"
 
 
 def normalize_allowance_path(text: str) -> str:
@@ -164,7 +184,12 @@ def parse_allowance(name: str, path: str = "") -> tuple[str, tuple[Reason, ...]]
         return name, ()
     if name not in WITH_PATH:
         message = f"the allowance {name} takes no path"
-        return "", (Reason("allowance", message, "Path", hint=f"only {' and '.join(WITH_PATH)} take a path"),)
+        return "", (Reason("allowance", message, "Path", hint=f"only {', '.join(WITH_PATH)} take one"),)
+    if name == IMAGES:
+        if not IMAGE_NAME.fullmatch(path):
+            message = f"{path[:80]!r} is not the name of an image"
+            return "", (Reason("allowance", message, "Path", hint="give a name such as thesis:1"),)
+        return build_image_allowance(path), ()
     if name == DEVICES:
         allowance = build_device_allowance(path)
         if ":" in path or allowance == DEVICES:

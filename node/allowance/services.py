@@ -15,7 +15,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.snapshot import read_once
 from node.actors.registry import Call
-from node.allowance.rules import EVERYBODY, AllowanceHint, parse_allowance
+from node.allowance.rules import EVERYBODY, FOR_GUESTS, AllowanceHint, parse_allowance
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Allowance, Node
@@ -138,6 +138,12 @@ def _parse_allowance_request(
     ]
     reasons = tuple(reason for _, errors in results for reason in errors)
     holders: list[tuple[Identity | None, Team | None]] = []
+    if for_guests := [name for name, _ in names_and_paths if name.strip() in FOR_GUESTS]:
+        if len(for_guests) == len(names_and_paths):
+            whom = whom or [EVERYBODY]
+        if {key.strip() for key in whom} != {EVERYBODY}:
+            message = f"only other sites need the allowance {for_guests[0]}"
+            reasons += (Reason("whom", message, "For", hint="give it to everybody (--for everybody)"),)
     for key in whom or [call.invoker.did]:
         try:
             holders.append(_resolve_holder(call.invoker, key.strip()))

@@ -16,7 +16,13 @@ from docker.errors import APIError, NotFound
 from docker.utils import parse_repository_tag
 
 from tests.integration.docker_builds import Build
-from tests.integration.docker_registry import Registry, push, run_registry, write_docker_config
+from tests.integration.docker_registry import (
+    Registry,
+    push,
+    push_platforms,
+    run_registry,
+    write_docker_config,
+)
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
@@ -27,6 +33,7 @@ from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
 STRANGER = "did:key:stranger"
+GUEST = {"of_other_site": True, "for_other_site": True}
 
 
 def refusal(rig: Rig, image: str, **changes: Any) -> ExecutorError:
@@ -202,23 +209,26 @@ def test_ownership_record_stays_while_a_build_depends_on_its_image(
     assert is_hidden(rig, step)
 
 
-def test_manually_pulled_image_serves_other_sites_unless_it_may_be_private(
-    rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path
+def test_offer_of_all_images_covers_a_manually_pulled_one_unless_it_may_be_private(
+    rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path, settings: Any
 ) -> None:
+    settings.GUEST_REGISTRIES = [closed.host]
     image = docker_client.images.pull(private, auth_config=LOGIN)
     names = (private, image.attrs["RepoDigests"][0], str(image.id))
     pull(rig, private, pull_policy="always")  # which must not make it one person's
+    assert refusal(rig, private, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+    offered = GUEST | {"allowances": frozenset({"images"})}
     for said in names:
-        rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, for_other_site=True))
+        rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, **offered))
     write_docker_config(tmp_path / "docker", closed.host, "user", "secret")
     for said in names[:2]:
-        assert refusal(rig, said, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
-    assert is_hidden(rig, str(image.id), for_other_site=True)
+        assert refusal(rig, said, **offered).cause is Cause.IMAGE_UNAUTHORIZED
+    assert is_hidden(rig, str(image.id), **offered)
     (tmp_path / "docker" / "config.json").write_text("{damaged")
-    assert refusal(rig, private, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
+    assert refusal(rig, private, **offered).cause is Cause.IMAGE_UNAUTHORIZED
 
 
-def test_manually_built_image_runs_for_everybody_once_it_is_tagged(
+def test_manually_built_image_runs_for_the_sites_people_once_it_is_tagged(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     rig.run("true")  # makes the base image
@@ -233,6 +243,109 @@ def test_manually_built_image_runs_for_everybody_once_it_is_tagged(
     finally:
         rig.clean(docker_client)
         docker_client.images.remove(str(image.id), force=True)
+
+
+@pytest.fixture
+def public(tmp_path: Path, settings: Any) -> Iterator[Registry]:
+    """A registry without logins, which guests may use."""
+    with run_registry(tmp_path / "public") as made:
+        settings.GUEST_REGISTRIES = [made.host]
+        yield made
+
+
+@pytest.fixture
+def thesis(rig: Rig, public: Registry, docker_client: DockerClient) -> Iterator[str]:
+    """The name of an image that the machine's owner has made by hand. Its registry does not have it."""
+    rig.run("true")  # makes the base image
+    container = docker_client.containers.create(REFERENCE)
+    repository = f"{public.host}/{uuid.uuid4().hex}"
+    image = container.commit(repository, "1", changes="ENV WORK=thesis")
+    container.remove()
+    yield f"{repository}:1"
+    rig.clean(docker_client)
+    with suppress(NotFound):
+        docker_client.images.remove(str(image.id), force=True)
+
+
+def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
+    rig: Rig, thesis: str, docker_client: DockerClient
+) -> None:
+    image_id = str(docker_client.images.get(thesis).id)
+    for allowances in (frozenset(), frozenset({"images another:1"})):
+        error = refusal(rig, thesis, allowances=allowances, **GUEST)
+        assert (error.cause, error.transient) == (Cause.IMAGE_UNAUTHORIZED, False)
+        assert f"machines allow images {thesis}" in error.detail
+        assert is_hidden(rig, image_id, allowances=allowances, **GUEST)
+    for allowance in ("images", f"images {thesis}"):
+        params = {"image": thesis, "cmd": ["sh", "-c", "echo $WORK"]}
+        assert rig.run(params=params, allowances=frozenset({allowance}), **GUEST)[1] == "thesis\n"
+    assert refusal(rig, thesis, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+
+
+@pytest.mark.parametrize("text", ["FROM {}\n", f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])
+def test_build_of_a_guest_cannot_read_an_image_that_is_not_offered(
+    rig: Rig, build: Build, thesis: str, text: str
+) -> None:
+    with pytest.raises(ExecutorError, match="has not offered it"):
+        rig.docker.prepare(build(text.format(thesis), "true", **GUEST))
+
+
+def test_guest_runs_a_manually_pulled_public_image(
+    rig: Rig, public: Registry, docker_client: DockerClient
+) -> None:
+    name = f"{public.host}/{uuid.uuid4().hex}:1"
+    push(docker_client, name)
+    image = docker_client.images.pull(name)
+    try:
+        request = rig.request(params={"image": name, "pull_policy": "never"}, owner_did=STRANGER, **GUEST)
+        rig.docker.stock.pull(request)
+        public.kill()
+        rig.docker.stock.pull(request)
+    finally:
+        image.remove(force=True)
+
+
+def test_image_from_a_registry_that_is_closed_to_guests_is_not_public(
+    rig: Rig, public: Registry, docker_client: DockerClient, settings: Any
+) -> None:
+    settings.GUEST_REGISTRIES = []
+    name = f"{public.host}/{uuid.uuid4().hex}:1"
+    push(docker_client, name)
+    try:
+        for owner in ("did:key:colleague", STRANGER):
+            rig.docker.stock.pull(rig.request(params={"image": name}, owner_did=owner))
+        assert refusal(rig, name, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+    finally:
+        docker_client.images.remove(name, force=True)
+
+
+def test_guest_gets_the_public_image_whose_name_the_owner_has_reused(
+    rig: Rig, public: Registry, thesis: str, docker_client: DockerClient
+) -> None:
+    if is_podman():
+        pytest.skip("Podman does not tell the digest of a tag")
+    own = docker_client.images.get(thesis)
+    push_platforms(public.host, thesis.partition("/")[2].removesuffix(":1"), [own.attrs["Architecture"]])
+    params = {"image": thesis, "cmd": ["sh", "-c", "echo $WORK$MADE_FOR"]}
+    try:
+        assert rig.run(params=params, **GUEST)[1] == f"{own.attrs['Architecture']}\n"
+        assert docker_client.images.get(thesis).id == own.id
+    finally:
+        rig.clean(docker_client)
+        for pulled in docker_client.images.list(thesis.removesuffix(":1")):
+            pulled.remove(force=True)
+
+
+def test_registry_of_a_guest_cannot_claim_an_image_that_is_not_offered(
+    rig: Rig, public: Registry, thesis: str, docker_client: DockerClient
+) -> None:
+    claimed, image = f"{public.host}/{uuid.uuid4().hex}:1", docker_client.images.get(thesis)
+    image.tag(claimed)
+    list(docker_client.api.push(claimed, stream=True))
+    docker_client.api.remove_image(claimed)
+    assert refusal(rig, claimed, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+    assert is_hidden(rig, str(image.id), **GUEST)
+    assert docker_client.images.get(thesis).tags == [thesis]
 
 
 def test_tag_that_moves_after_its_check_fails_the_start(

@@ -176,7 +176,7 @@ def test_preloaded_image_runs_unless_the_pull_policy_contacts_the_registry(
     try:
         params = {"image": reference, "cmd": ["echo", "here"]}
         for policy in ("missing", "never"):
-            assert rig.run(params=params | {"pull_policy": policy}, for_other_site=True)[1] == "here\n"
+            assert rig.run(params=params | {"pull_policy": policy})[1] == "here\n"
         error = refused(rig, reference, running=3, params=params | {"pull_policy": "always"})
         assert error.cause is Cause.REGISTRY_UNREACHABLE
     finally:

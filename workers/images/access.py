@@ -1,7 +1,8 @@
 """Decides who may use an image that is on the engine. Without evidence for an owner, the answer is no.
 
 There are two kinds of evidence. The node's record says for whom it pulled or built the image. An image without a record
-is everybody's only if it has a name that no site gave it: then the machine's owner has built, loaded or pulled it.
+serves the site's people only if it has a name that no site gave it: then the machine's owner has built, loaded or
+pulled it. Guests get such an image only if the owner offers it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from deployments.storage.image.rules import BUILT
+from deployments.storage.image.rules import BUILT, OWN
+from node.allowance.rules import IMAGES, build_image_allowance
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
@@ -22,6 +24,8 @@ from workers.images.logins import ANONYMOUS, load_operator_login
 from workers.images.records import NEWS, list_image_repositories, list_image_tags
 
 EVERYBODY: Final = "*"
+# The people of this site, for an image from a registry that needs no login but is closed to guests.
+OWN_SITE: Final = "own site"
 # The label of every step of a build.
 OWNER: Final = "dms.build"
 
@@ -31,6 +35,7 @@ class ImageDenial(Enum):
 
     LOGIN = "was pulled with a login, or built for somebody else"
     NAMELESS = "was neither pulled nor built for you"
+    NOT_OFFERED = "its owner has not offered it to other sites"
 
 
 class ImageAccessStore:
@@ -84,15 +89,27 @@ def find_image_denial(
     if private.is_granted(image_id, request.owner_did):
         return None
     repositories = list_image_repositories(image)
+    if request.of_other_site and _is_offered_by_name(image, request.allowances):
+        return None
+    needs_offer = request.of_other_site and IMAGES not in request.allowances
+    if private.is_granted(image_id, OWN_SITE):
+        return ImageDenial.NOT_OFFERED if needs_offer else None
     if all(name.startswith(BUILT) for name in (*list_image_tags(image), *repositories)):
         return ImageDenial.NAMELESS
     if private.has_record(image_id) or marks.is_marked_private(engine, image):
         return ImageDenial.LOGIN
+    if needs_offer:
+        return ImageDenial.NOT_OFFERED
     # The operator may have pulled it with their login, which does not serve other sites. A login that cannot be read
     # counts as one.
     if request.for_other_site and any(load_operator_login(name) != ANONYMOUS for name in repositories):
         return ImageDenial.LOGIN
     return None
+
+
+def _is_offered_by_name(image: Image, allowances: Collection[str]) -> bool:
+    names = (*list_image_tags(image), *(image.get("RepoDigests") or ()))
+    return any(name.startswith(OWN) or build_image_allowance(name) in allowances for name in names)
 
 
 def is_built_by_site(image: Image, denied: ImageDenial) -> bool:

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from typing import Literal, NoReturn
 
 from django.conf import settings
@@ -18,6 +19,8 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import parse_platform_architecture
 from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER
 from deployments.storage.secret.rules.registries import HUB, parse_image_registry
+from node.allowance.rules import AllowanceHint, build_image_allowance
+from node.image.rules import normalize_image_name
 from node.machine.rules.engines import TAGS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -26,6 +29,7 @@ from workers.executors.order import ExecutionRequest
 from workers.images import marks, records
 from workers.images.access import (
     EVERYBODY,
+    OWN_SITE,
     ImageAccessStore,
     ImageDenial,
     find_image_denial,
@@ -78,6 +82,7 @@ def ensure_image_ready(engine: Engine, request: ExecutionRequest, private: Image
     * When a registry gave an image only to a login, each further owner must pull it once with their own login.
     * People of this site use the login of the machine's operator (`docker login`). Workloads of other sites bring
       their own, and get images only from public registries and those that the operator has named.
+    * A guest gets an image that the machine's owner has put here only if it is offered, or if its registry confirms it.
     """
     image, policy = request.workload.image, request.workload.pull_policy
     document = find_engine_image(engine, image, choose_image_platform(engine, request.workload))
@@ -100,6 +105,8 @@ def ensure_image_ready(engine: Engine, request: ExecutionRequest, private: Image
             detail = f"image {image}{which} is not on this machine, and pull_policy is never"
             raise ExecutorError(Cause.IMAGE_MISSING, detail)
         document = _pull_and_record(engine, request, private)
+    elif denied is ImageDenial.NOT_OFFERED:
+        document = _authorize_guest(document, engine, request, private)
     elif denied:
         document = _authorize_by_pull(denied, engine, request, private)
     elif policy == ALWAYS:
@@ -132,6 +139,66 @@ def _authorize_by_pull(
         if error.cause is Cause.STOPPED:
             raise
         raise error.with_detail(f"{here}; {error.detail}") from error
+
+
+def _authorize_guest(
+    local: Image, engine: Engine, request: ExecutionRequest, private: ImageAccessStore
+) -> Image:
+    """Return the image for a guest who names one that the machine's owner has not offered.
+
+    That is the `local` one if it is public, and otherwise the one that the registry has under this name.
+    """
+    image, policy = request.workload.image, request.workload.pull_policy
+    if policy != ALWAYS and _has_public_source(engine, local, request):
+        private.grant(str(local["Id"]), EVERYBODY)
+        return local
+    offer = AllowanceHint(whom="", by="its owner").to(build_image_allowance(image))
+    refusal = f"image {image} is on this machine, but {ImageDenial.NOT_OFFERED.value}; {offer}"
+    if policy == NEVER:
+        raise ExecutorError(Cause.IMAGE_UNAUTHORIZED, refusal)
+    try:
+        return _pull_and_record(engine, _pin_to_registry_digest(engine, request), private)
+    except ExecutorError as error:
+        if error.cause is Cause.STOPPED:
+            raise
+        # Waiting for a registry makes sense only if the image came from one.
+        if error.transient and _list_pull_sources(local):
+            raise error.with_detail(f"{refusal}; {error.detail}") from error
+        raise ExecutorError(Cause.IMAGE_UNAUTHORIZED, f"{refusal}; {error.detail}") from error
+
+
+def _list_pull_sources(image: Image) -> list[str]:
+    """Return NAME@DIGEST for each registry from which the image may have come."""
+    repositories = records.list_image_repositories(image)
+    return [name for name in image.get("RepoDigests") or () if name.partition("@")[0] in repositories]
+
+
+def _has_public_source(engine: Engine, image: Image, request: ExecutionRequest) -> bool:
+    """Say whether a registry that guests may use gives this very image to everybody."""
+    return any(
+        _is_open_to_guests(source) and _is_public(engine, source, request.cancelled)
+        for source in _list_pull_sources(image)
+    )
+
+
+def _is_open_to_guests(image: str) -> bool:
+    with suppress(ExecutorError):
+        require_allowed_registry(image, settings.GUEST_REGISTRIES)
+        return True
+    return False
+
+
+def _pin_to_registry_digest(engine: Engine, request: ExecutionRequest) -> ExecutionRequest:
+    """Return the request with the digest of its tag. Pulling the tag would take it away from the owner's image."""
+    image = request.workload.image
+    if "@" in image or TAGS in engine.traits.limitations:
+        return request
+    require_allowed_registry(image, settings.GUEST_REGISTRIES)
+    digest = _fetch_manifest_digest(
+        engine, image, _choose_login(request), request.cancelled, NUMBERS.docker_timeout_s
+    )
+    pinned = f"{parse_repository_tag(image)[0]}@{digest}"
+    return replace(request, workload=replace(request.workload, image=pinned))
 
 
 def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:
@@ -169,30 +236,47 @@ def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAc
         image_id = str(document["Id"])
         earlier = next((listed_image for listed_image in before if listed_image["Id"] == image_id), None)
         denied = find_image_denial(engine, earlier, request, private) if earlier else None
-        if earlier and denied and is_built_by_site(earlier, denied):
+        if earlier and denied and _is_false_claim(engine, earlier, denied, request):
             _disown(engine, document, earlier)
         if not login.header or _is_public(engine, image, request.cancelled):
-            private.grant(image_id, EVERYBODY)
+            private.grant(image_id, EVERYBODY if _is_open_to_guests(image) else OWN_SITE)
         # A pull does not take an image away from the others if the machine's owner has put it there.
-        elif earlier is None or denied:
+        elif earlier is None or denied not in (None, ImageDenial.NOT_OFFERED):
             marks.mark_private(engine, image_id)
             private.grant(image_id, request.owner_did)
     records.record_pull(private.get_folder(image_id), document, earlier, request, (began, ended))
     return document
 
 
-def _disown(engine: Engine, document: Image, earlier: Image) -> NoReturn:
-    """Take the names of a pull away from an image that somebody else has built here, and refuse it.
+def _is_false_claim(engine: Engine, earlier: Image, denied: ImageDenial, request: ExecutionRequest) -> bool:
+    """Say whether a pull is no evidence that its registry has an image which was here before.
 
-    The engine downloads nothing if a manifest names an id that it has, so any registry can claim any image.
+    The engine downloads nothing if a manifest names an id that it has, so any registry can claim any image. For a
+    guest, only a repository counts in whose name the image was here, unless the image is public anyway.
     """
+    if is_built_by_site(earlier, denied):
+        return True
+    names = (*records.list_image_tags(earlier), *_list_pull_sources(earlier))
+    return (
+        request.of_other_site
+        and _parse_repository(request.workload.image) not in map(_parse_repository, names)
+        and not _has_public_source(engine, earlier, request)
+    )
+
+
+def _parse_repository(image: str) -> str:
+    return str(parse_repository_tag(normalize_image_name(image))[0])
+
+
+def _disown(engine: Engine, document: Image, earlier: Image) -> NoReturn:
+    """Take the names of a pull away from somebody else's image, and refuse it."""
     keys: tuple[Literal["RepoTags", "RepoDigests"], ...] = ("RepoTags", "RepoDigests")
     for key in keys:
         for name in set(document.get(key) or ()) - set(earlier.get(key) or ()):
             with engine.translate_errors(f"removing the name {name}"), suppress(NotFound):
                 engine.client().remove_image(name, force=True, noprune=True)
     raise ExecutorError(
-        Cause.IMAGE_UNAUTHORIZED, "its registry names an image that was built here for another"
+        Cause.IMAGE_UNAUTHORIZED, "its registry names an image that was built here for another, or is private"
     )
 
 

@@ -56,12 +56,15 @@ class ImageSupplier:
             self._make_own(request)
             self._own_checked = True
         if pinned := self._find_pinned_image(request):
-            moved = (find_engine_image(self._engine, name) or {}).get("Id") != pinned["Id"]
-            request, image = replace(request, image_id=str(pinned["Id"]) if moved else ""), pinned
+            image = pinned
         elif prepared and request.workload.pull_policy == ALWAYS:
             image = self._ensure_allowed(replace(request, workload=replace(request.workload, pull_policy="")))
         else:
             image = self._ensure_allowed(request)
+        # The name may mean another image: its tag has moved, or a guest must not get the owner's image of that name.
+        if image and (pinned or request.of_other_site):
+            moved = (find_engine_image(self._engine, name) or {}).get("Id") != image["Id"]
+            request = replace(request, image_id=str(image["Id"]) if moved else "")
         ran = PinnedImage(
             str(image.get("Id") or ""), list_digest_references(name, image.get("RepoDigests") or ())
         )

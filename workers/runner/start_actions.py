@@ -47,6 +47,7 @@ from workers.runner import names, preparation
 from workers.runner.gpu_faults import require_working_gpus
 from workers.runner.health.runner import HEALTH_WAKEUP
 from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
+from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
 from workers.storage.cache.maintenance import maintain_caches
@@ -177,6 +178,7 @@ def _launch(job: InstanceWork) -> Execution:
     require_working_gpus(allocation)
     if allocation.parsed_spec.volumes:
         VOLUME_METER.set_deleted_aside(allocation)
+    update_guest_ports(allocation)
     unnamed = UnnamedVolumes(allocation)
     request = replace(build_execution_request(job), unnamed=unnamed)
     request = attach_secrets(attach_input_files(request, allocation), allocation)

@@ -35,12 +35,15 @@ from deployments.placement.bids.services.predecessors import (
 )
 from deployments.placement.services.neighbours import Neighbours, PlacedInstance
 from deployments.rules import states
+from deployments.rules.ports import close_ports
 from deployments.rules.runtime import compute_runtime_limits
 from deployments.rules.states import Desired, Resume
 from deployments.spec.ensemble import compute_start_levels
 from deployments.spec.ensemble.manifest import format_allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort
+from node.allowance.rules import PUBLIC_PORTS
+from node.allowance.services import load_allowance_names
 from node.machine.rules.hardware import UsageDocument
 from node.machine.services.ledger import LedgerGrant, LedgerItem, commit, lock_all_ledgers
 from node.models import Node
@@ -112,8 +115,11 @@ def commit_placement(
                 level=depth[name],
                 awaited_to_end=spec.ready_when == COMPLETED,
                 dns_name=spec.dns_name,
-                ports=assign_ports(ensemble.nodes[node_name], name, grant.ports) if grant else [],
             )
+            if grant:
+                row.ports = _restrict_guest_ports(
+                    row, assign_ports(ensemble.nodes[node_name], name, grant.ports)
+                )
             if spec.results and not deployment.site:
                 _plan_resume(deployment, row)
             if spec.workload.python and deployment.is_array_task:
@@ -215,9 +221,7 @@ def recommit_instances(deployment: Deployment, rows: Sequence[Allocation]) -> No
     granted = _commit_rows(deployment, rows, _compute_commit_expiry(deployment)) if rows else {}
     for row in rows:
         grant = granted[row.pk]
-        row.ports = assign_ports(
-            load_version_ensemble(row.version_id).nodes[row.ensemble_node], row.name, grant.ports
-        )
+        row.ports = assign_local_ports(row, grant.ports)
         row.granted = grant.resources.document()
         Allocation.objects.filter(pk=row.pk).update(ports=row.ports, granted=row.granted)
 
@@ -278,6 +282,19 @@ def compute_start_deadline(deployment: Deployment, now: datetime) -> datetime:
     if deployment.running_at is None and deployment.status != states.UPDATING:
         return deployment.deadline_at
     return now + timedelta(seconds=max(deployment.patience_s, NUMBERS.deployment_deadline_s))
+
+
+def assign_local_ports(row: Allocation, granted: Iterable[int]) -> list[GivenPort]:
+    """Return the ports of an instance on a node of this site."""
+    spec = load_version_ensemble(row.version_id).nodes[row.ensemble_node]
+    return _restrict_guest_ports(row, assign_ports(spec, row.name, granted))
+
+
+def _restrict_guest_ports(row: Allocation, ports: list[GivenPort]) -> list[GivenPort]:
+    """Close the ports of another site's instance, unless the node's owner has allowed them."""
+    if ports and row.deployment.site and PUBLIC_PORTS not in load_allowance_names(row.node, row.owner):
+        return close_ports(ports)
+    return ports
 
 
 def assign_ports(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[GivenPort]:

@@ -66,6 +66,20 @@ class LentWork(Message):
     since: datetime = Field(alias="Since")
 
 
+class GuestPort(Message):
+    """A port that listens on a machine of this site for the work of another site."""
+
+    id: str = Field(alias="ID", description="The id of the deployment.")
+    name: str = Field(alias="Name")
+    site: str = Field(alias="Site")
+    machine: str = Field(alias="Machine")
+    service: str = Field(alias="Service", description="Empty for the router of the private network.")
+    port: int = Field(alias="Port")
+    protocol: str = Field(alias="Protocol")
+    address: str = Field(alias="Address", description="The only address on which it listens. Empty: all.")
+    open: bool = Field(alias="Open", description="Other computers in the machine's network can reach it.")
+
+
 class SleepingWork(Message):
     """Work of another site that sleeps or is paused on one machine, and keeps its files there."""
 
@@ -151,6 +165,7 @@ class LendingResponse(Message):
     )
     machines: list[LentMachine] = Field(alias="Machines")
     work: list[LentWork] = Field(alias="Work", description="The newest first.")
+    ports: list[GuestPort] = Field(default_factory=list, alias="Ports", description="The open ones first.")
     sleeping: list[SleepingWork] = Field(default_factory=list, alias="Sleeping")
     disk: list[SiteDisk] = Field(default_factory=list, alias="Disk", description="The largest first.")
 

@@ -20,6 +20,7 @@ from deployments.placement.bids.services.rounds import REQUEST
 from deployments.remote.lending.disk import list_site_disks, sum_stored_bytes_by_node
 from deployments.remote.lending.messages import Amount, LendingResponse, LentMachine, LentWork, SleepingWork
 from deployments.remote.lending.pauses import list_pauses
+from deployments.remote.lending.ports import list_guest_ports
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from node.capability.rules.preferences import is_interruptible
@@ -55,6 +56,7 @@ def load_lending_status(viewer: Identity) -> LendingResponse:
         sites=sorted({*map(names.name, list_borrowing_sites()), *(job.site for job in work)}),
         machines=machines,
         work=work,
+        ports=list_guest_ports(viewer),
         sleeping=_list_sleeping_work(viewer),
         disk=list_site_disks(),
     )

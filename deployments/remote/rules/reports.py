@@ -122,6 +122,7 @@ class InstanceDocument(TypedDict, total=False):
     paused: bool
     interruption: str
     ports: list[int]
+    ports_closed: bool
     host: str
     in_way: list[str]
     gap: str
@@ -144,6 +145,7 @@ class RemoteInstanceReport:
     paused: bool = False  # it may start again in its container
     interruption: Interruption | None = None
     ports: tuple[int, ...] = ()
+    ports_closed: bool = False  # they listen only on the provider's loopback address
     host: str = ""
     blocked_by: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
     blocked_reason: str = ""
@@ -198,6 +200,7 @@ class RemoteInstanceReport:
             paused=body.get("paused") is True,
             interruption=next((kind for kind in Interruption if kind == body.get("interruption")), None),
             ports=tuple(map(_parse_count, ports)) if isinstance(ports, list) else (),
+            ports_closed=body.get("ports_closed") is True,
             host=read_text("host")[:255],
             blocked_by=tuple(name for name in blocked_by if isinstance(name, str))
             if isinstance(blocked_by, list)
@@ -235,6 +238,8 @@ class RemoteInstanceReport:
             body["pins"] = dump_pins(self.pins)
         if self.paused:
             body["paused"] = True
+        if self.ports_closed:
+            body["ports_closed"] = True
         if self.interruption:
             body["interruption"] = self.interruption.value
         return body

@@ -55,6 +55,7 @@ from deployments.rules.failures import (
 )
 from deployments.rules.node_notices import has_node_notice, load_node_notices
 from deployments.rules.pins import dump_pins
+from deployments.rules.ports import close_ports
 from deployments.rules.progress import Progress, parse_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -370,6 +371,8 @@ def _store_ports(row: Allocation, report: RemoteInstanceReport, now: datetime) -
                 rows, Cause.REFUSED, "its answer cannot be used: the ports do not match", now
             )
         return row.desired == Desired.HOLD
+    if report.ports_closed:
+        ports = close_ports(ports)
     host = resolve_reported_host(row.node.site, report.host) or row.host
     return (ports, host) != (row.ports, row.host) and bool(rows.update(ports=ports, host=host))
 

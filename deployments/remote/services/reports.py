@@ -25,6 +25,7 @@ from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInsta
 from deployments.remote.services.jobs import list_reportable_instances, request_job_stop
 from deployments.rules import states
 from deployments.rules.pins import load_pins
+from deployments.rules.ports import has_closed_port
 from deployments.rules.states import Desired, Interruption
 from deployments.statements.absences import SiteAgreementEnded
 from deployments.statements.requests import NoLongerWanted
@@ -96,6 +97,7 @@ def _build_instance_report(row: Allocation, host: str) -> RemoteInstanceReport:
         paused=row.paused,
         interruption=Interruption(row.interruption) if row.interruption else None,
         ports=tuple(port.public for port in row.bindings),
+        ports_closed=has_closed_port(row.ports),
         host=host,
         blocked_by=tuple(row.blocked_by),
         blocked_reason=row.blocked_reason,

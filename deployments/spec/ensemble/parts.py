@@ -99,17 +99,21 @@ def build_address_variables(
     """Return environment variables that say where the public ports of allocations are.
 
     They are called `DMS_WEB_HOST`, and `DMS_WEB_PORT_80` for each port `{public, private}`. `hosts` has the host of
-    each allocation, and `names` its name in the private network, which becomes `DMS_WEB_NAME`.
+    each allocation, and `names` its name in the private network, which becomes `DMS_WEB_NAME`. If its machine has
+    closed the ports, the variables lead through the private network.
     """
     variables = {}
     for name, allocation_ports in ports.items():
         # Other machines cannot reach a port on this machine's loopback.
         reachable = [port for port in allocation_ports if not is_loopback(str(port.get("address") or ""))]
-        if not reachable or not hosts.get(name):
+        host, number = hosts.get(name), "public"
+        if closed := [port for port in allocation_ports if port.get("closed")]:
+            reachable, host, number = closed, names[name], "private"
+        if not reachable or not host:
             continue
         prefix = "".join(letter if letter.isalnum() else "_" for letter in name).upper()
-        variables[f"DMS_{prefix}_HOST"] = hosts[name]
+        variables[f"DMS_{prefix}_HOST"] = host
         variables[f"DMS_{prefix}_NAME"] = names[name]
         for port in reachable:
-            variables[f"DMS_{prefix}_PORT_{port['private']}"] = str(port["public"])
+            variables[f"DMS_{prefix}_PORT_{port['private']}"] = str(port[number])
     return variables

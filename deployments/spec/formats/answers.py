@@ -9,12 +9,16 @@ NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 844
 
 
 class GivenPort(TypedDict):
-    """A public port of an allocation. Without an `address` it listens on all."""
+    """A public port of an allocation. Without an `address` it listens on all.
+
+    `closed`: it listens on loopback, because the machine's owner has not allowed public ports to other sites.
+    """
 
     public: int
     private: int
     protocol: str
     address: NotRequired[str]
+    closed: NotRequired[bool]
 
 
 class Reason(TypedDict, total=False):

@@ -14,7 +14,8 @@ from node.allowance.rules import parse_allowance_arguments
 @cli_command(
     "allow",
     help="Allow workloads special permissions, such as privileged, host_paths with paths (/srv/media, or "
-    "/srv/media:ro for reading), or devices with devices (/dev/dri). Further names may follow. "
+    "/srv/media:ro for reading), or devices with devices (/dev/dri). Guests need public_ports, and images with "
+    "names (thesis:1). Further names may follow. "
     "Without NAME, list what is allowed and what can be allowed.",
 )
 @click.argument("name", required=False)
@@ -24,7 +25,8 @@ from node.allowance.rules import parse_allowance_arguments
     "whom",
     multiple=True,
     metavar="WHO",
-    help="A person, ORGANISATION/TEAM, or everybody (includes other sites). May be repeated. Default: you.",
+    help="A person, ORGANISATION/TEAM, or everybody (includes other sites). May be repeated. Default: you, or "
+    "everybody for public_ports and images.",
 )
 @click.option("--withdraw", is_flag=True, help="Withdraw the permission. Running workloads continue.")
 @target_node_option

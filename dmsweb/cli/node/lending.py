@@ -17,6 +17,7 @@ from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, make_yes_option
 from dmsweb.client import answers
+from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_core_number, format_gib
 from node.pages.rules.states import get_state_label
@@ -157,12 +158,25 @@ def _print_lending(response: answers.LendingResponse, out: Output) -> None:
         )
     if rows:
         out.print_table(build_table(["id", "name", "for", "machine", "state", "size"], rows))
+    if ports := [_build_port_row(port) for port in response.get("Ports", ())]:
+        out.print_table(build_table(["port", "open to", "name", "service", "for", "machine"], ports))
     disks = response.get("Disk", [])
     _print_disks(disks, out)
     for disk in disks:
         if disk["Ended"]:
             command = f"{DMS} lending clean {shlex.quote(disk['Site'])}"
             out.print_line(f"the agreement with {disk['Site']} has ended; {command} removes its files")
+
+
+def _build_port_row(port: answers.GuestPort) -> list[str]:
+    return [
+        f"{format_port_binding(port['Address'], port['Port'])}/{port['Protocol']}",
+        "your network" if port["Open"] else "this machine only",
+        port["Name"],
+        port["Service"] or "(private network)",
+        port["Site"],
+        port["Machine"],
+    ]
 
 
 def _describe_machine(machine: answers.LentMachine) -> str:

@@ -195,7 +195,10 @@ class RunWatcher:
         if status == RUNNING and instance and not self._has_printed_ports:
             self._has_printed_ports = True
             for port in instance["ports"]:
-                self._progress.log(f"port {port['public']} leads to {port['private']}/{port['protocol']}")
+                if port.get("closed"):
+                    self._progress.log(f"port {port['public']} is closed to other computers")
+                else:
+                    self._progress.log(f"port {port['public']} leads to {port['private']}/{port['protocol']}")
         if self._awaits_terminal and status in TERMINAL:
             self._follower.reads_logs = True  # the command has ended before we could attach
         elif self._awaits_terminal and status == RUNNING and not self._stop_code:

@@ -58,7 +58,7 @@ def check_ufw(root: Path = ROOT) -> CheckResult | None:
         "ufw",
         False,
         "ufw is enabled, but the ports that Docker publishes bypass it",
-        "public ports of deployments, also of guests, are open in spite of `deny incoming`",
+        "public ports of deployments are open in spite of `deny incoming`",
         f"choose their default address with DMS_PORTS_BIND, or filter them in the chain DOCKER-USER; {reminder}",
     )
 

@@ -162,6 +162,10 @@ def _iter_balancers(service: str, replicas: Sequence[LayoutInstance]) -> Iterato
     ports = {
         (port.public, port.protocol, port.address): port for instance in defining for port in instance.ports
     }
+    # Replicas differ while their address changes. A port cannot listen on one address and on all, so the narrower wins.
+    for number, protocol, address in list(ports):
+        if address:
+            ports.pop((number, protocol, ""), None)
     public = defining[-1].naming.places[0].network
     for network in dict.fromkeys(
         attachment.network

@@ -6,10 +6,13 @@ import json
 from pathlib import Path
 
 import pytest
+from django.utils import timezone
 
 from capabilities.models import Organisation, Team
-from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule
-from node.models import Peer
+from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, Router
+from deployments.rules.ports import close_ports
+from dmsweb.setup.upgraded import SIGNS
+from node.models import Image, Peer
 from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow
@@ -105,3 +108,40 @@ def test_compose_run_uses_the_variables_passed_to_compose(dms, named):
     dms("deploy")
     dms(f"compose {named} --env-file other.env run -d web true")
     assert "web:other" in Deployment.objects.get(name="shop-web-run").source
+
+
+def test_lending_lists_every_port_of_a_guest(dms, people, guest):
+    port = {"private": 80, "protocol": "tcp"}
+    guest.job.allocations.update(ports=[*close_ports([port | {"public": 20080}]), port | {"public": 20443}])
+    report = {"member": "m", "endpoints": [{"host": "192.168.1.5", "port": 30000}]}
+    Router.objects.create(deployment=guest.job, node=people.node, plan={}, report=report)
+    assert [line.split()[:3] for line in dms("lending").splitlines()[-3:]] == [
+        ["20443/tcp", "your", "network"],
+        ["30000/udp", "your", "network"],
+        ["127.0.0.1:20080/tcp", "this", "machine"],
+    ]
+    page = people.client("alice").get("/lending/").text
+    assert (page.count("Your network"), page.count("This machine only")) == (2, 1)
+
+
+def test_allowances_for_guests_go_to_everybody(dms, people):
+    dms("machines allow public_ports images docker.io/library/thesis lab/tool:2")
+    assert people.node.allowances == ["images lab/tool:2", "images thesis:latest", "public_ports"]
+    assert "only other sites need" in dms("machines allow public_ports --for bob", 1)
+    assert "not the name of an image" in dms("machines allow images /srv/media", 1)
+    dms("machines allow images thesis --withdraw")
+    assert people.node.allowances == ["images lab/tool:2", "public_ports"]
+
+
+def test_upgrade_names_the_guests_that_now_need_an_allowance(dms, people, guest):
+    def list_affected():
+        return [list(SIGNS[sign](timezone.now())) for sign in ("guest_ports", "guest_images")]
+
+    Image.objects.create(node=people.node, image_id="sha256:" + "a" * 64, names=["thesis:1"])
+    assert list_affected() == [[], []]
+    guest.job.allocations.update(
+        ports=[{"public": 20080, "private": 80, "protocol": "tcp"}], image="sha256:" + "a" * 64
+    )
+    assert list_affected() == [["fit"], ["thesis:1"]]
+    dms("machines allow public_ports images thesis:1")
+    assert list_affected() == [[], []]

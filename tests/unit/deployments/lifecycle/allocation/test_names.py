@@ -176,3 +176,12 @@ def test_node_is_woken_when_a_successor_becomes_healthy_or_unhealthy(
             health.record_health_result(checked, state=state, failures=0, detail="")
     assert [task for task in sent if task in (SYNC_TASK, ARRANGE_TASK)] == [SYNC_TASK, ARRANGE_TASK]
     assert successor.get().up_at is None  # until its node has given it its names
+
+
+def test_balancer_closes_a_port_that_is_closed_for_one_replica():
+    naming, closed = InstanceNames("", (), True, ("web",)), PortBinding(20080, 80, address="127.0.0.1")
+    replicas = [
+        member("old", naming, ports=(PortBinding(20080, 80),)),
+        member("new", naming, ports=(closed,)),
+    ]
+    assert [balancer.ports for balancer in compute_name_layout(replicas).balancers] == [(closed,)]
