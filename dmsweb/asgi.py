@@ -26,6 +26,7 @@ from dmsweb.api.limits import BodyLength, BodyLimit, Scope  # noqa: E402
 from dmsweb.api.request_head import RequestHead  # noqa: E402
 from dmsweb.api.streams import StreamDisconnectMiddleware  # noqa: E402
 from dmsweb.api.uploads import UploadMiddleware  # noqa: E402
+from dmsweb.login_binding import LoginBindingMiddleware  # noqa: E402
 from dmsweb.origins import SameOriginMiddleware  # noqa: E402
 from dmsweb.proxy.middleware import ServiceProxyMiddleware  # noqa: E402
 from dmsweb.request_threads import ThreadReuseMiddleware, limit_database_requests, run_in_request_thread  # noqa: E402
@@ -61,6 +62,7 @@ site = ProtocolTypeRouter(
     }
 )
 application = WebProcess(
-    RequestHead(StoredAddressMiddleware(ServiceProxyMiddleware(site))), beside=serve_tunnels
+    RequestHead(StoredAddressMiddleware(ServiceProxyMiddleware(LoginBindingMiddleware(site)))),
+    beside=serve_tunnels,
 )
 warm_up_process()

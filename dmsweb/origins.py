@@ -1,7 +1,7 @@
 """Recognize the site's own web pages by their origin: scheme, host and port.
 
-Another port of the same host is another server, and on this machine often a workload. Browsers send this site's
-cookies to that server, too, so only the origin distinguishes its pages from those of the site.
+Another port of the same host is another server, and on this machine often a workload. For the rules of cookies
+it is the same site, so only the origin distinguishes its pages from those of the dashboard.
 """
 
 from __future__ import annotations

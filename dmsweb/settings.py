@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.hosts import derive_dashboard_host
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.version import get_release_version
 from dmsweb.accounts.openid.rules.groups import parse_group_rules
@@ -35,12 +36,14 @@ DMS_PUBLIC_URL = env_text("DMS_PUBLIC_URL").rstrip("/")
 DMS_PORT = env_int("DMS_PORT", 8765)
 # Services have names below this domain, such as notebook.apps.example.org.
 DMS_APPS_DOMAIN = env_text("DMS_APPS_DOMAIN").lower().strip(".")
+DMS_DASHBOARD_HOST = derive_dashboard_host(SECRET_KEY)
 
 _public = urlsplit(DMS_PUBLIC_URL)
 ALLOWED_HOSTS = [
     "localhost",
     "127.0.0.1",
     "[::1]",
+    DMS_DASHBOARD_HOST,
     *([_public.hostname] if _public.hostname else []),
     *env_list("DMS_ALLOWED_HOSTS"),
 ]
@@ -107,6 +110,7 @@ MIDDLEWARE = [
     "dmsweb.middleware.RequestIdMiddleware",
     "django.middleware.security.SecurityMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
+    "dmsweb.dashboard_host.DashboardHostMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "dmsweb.middleware.HostMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",

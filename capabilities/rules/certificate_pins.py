@@ -7,6 +7,7 @@ import re
 import ssl
 from typing import Any, Final
 
+from capabilities.rules.hosts import replace_dashboard_host
 from capabilities.rules.refusal import Refusal
 
 PIN_MARK: Final = "#sha256="
@@ -74,7 +75,7 @@ def build_pinned_context(pin: str) -> PinnedContext:
 
 def split_pinned_link(link: str) -> tuple[str, str]:
     """Return a link's address and its pin, which may be empty. Raise Refusal if the pin could not be checked."""
-    address, mark, fragment = link.partition("#")
+    address, mark, fragment = replace_dashboard_host(link).partition("#")
     if not mark:
         return address.rstrip("/"), ""
     # Browsers and OpenSSL show fingerprints with capitals and colons.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hmac
+import re
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Final
 
@@ -9,6 +11,7 @@ from typing import Final
 CLOUD_HOSTS: Final = (IPv4Network("168.63.129.16/32"), IPv4Network("192.0.0.192/32"))
 # A gateway translates these to the IPv4 address in their last 32 bits.
 TRANSLATED: Final = IPv6Network("64:ff9b::/96")
+DASHBOARD_HOST: Final = re.compile(r"dms-[0-9a-f]{16}\.localhost")
 
 
 def is_loopback_host(host: str) -> bool:
@@ -17,6 +20,16 @@ def is_loopback_host(host: str) -> bool:
         return ip_address(host).is_loopback
     except ValueError:
         return host == "localhost" or host.endswith(".localhost")
+
+
+def derive_dashboard_host(secret_key: str) -> str:
+    """Return the name under which browsers on the site's machine have the dashboard. Nobody can guess it."""
+    return f"dms-{hmac.digest(secret_key.encode(), b'dashboard host', 'sha256').hex()[:16]}.localhost"
+
+
+def replace_dashboard_host(url: str) -> str:
+    """Return the URL with 127.0.0.1 in place of a dashboard's name, which many programs cannot resolve."""
+    return re.sub(rf"^(https?://){DASHBOARD_HOST.pattern}(?=[:/#]|$)", r"\g<1>127.0.0.1", url)
 
 
 def is_public(text: str) -> bool:

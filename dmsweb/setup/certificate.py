@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from capabilities.rules.hosts import DASHBOARD_HOST
 from dmsweb.home import Home, write_private
 
 YEARS = 10
@@ -61,7 +62,8 @@ def _iter_subject_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:
         try:
             address = ipaddress.ip_address(host.strip("[]"))
         except ValueError:
-            if host.isascii() and host[:1].isalnum():  # not the patterns of ALLOWED_HOSTS
+            # Neither the patterns of ALLOWED_HOSTS, nor the dashboard's name: everybody can read a certificate.
+            if host.isascii() and host[:1].isalnum() and not DASHBOARD_HOST.fullmatch(host):
                 yield x509.DNSName(host)
             continue
         if address.is_unspecified:

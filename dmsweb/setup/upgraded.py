@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
+from allauth.mfa.models import Authenticator
 from django.conf import settings
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
@@ -120,6 +121,7 @@ def _list_unoffered_guest_images(upgraded_at: datetime) -> Iterator[str]:
 
 
 SIGNS: Final[Mapping[str, Sign]] = {
+    "passkeys": lambda at: Authenticator.objects.filter(type="webauthn", created_at__lt=at).exists(),
     "guest_ports": _list_guests_with_open_ports,
     "guest_images": _list_unoffered_guest_images,
     "operators": lambda _: RoleHolding.objects.filter(role__name="operator").exists(),

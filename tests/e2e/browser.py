@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.parse import urlsplit, urlunsplit
 
 from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, expect, sync_playwright
 
@@ -57,6 +58,11 @@ class Visitor:
         """Go to a path of the site."""
         self.page.goto(f"{self.site.url}{path}")
         return self.page
+
+    @property
+    def path(self) -> str:
+        """The address of the page without its origin."""
+        return urlunsplit(urlsplit(self.page.url)._replace(scheme="", netloc=""))
 
     def violations(self) -> list[str]:
         """What axe-core finds on the page that is serious or critical, one line each."""

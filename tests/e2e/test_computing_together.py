@@ -92,6 +92,7 @@ def on_both(bed: Bed, tag: str, folder: Path, dockerfile: str) -> None:
     for site in bed.sites:
         load = ["docker", "--host", site.docker, "load", "--input", str(saved)]
         subprocess.run(load, check=True, timeout=PATIENCE_S)
+        site.cli("machines", "allow", "images", tag)
     saved.unlink()
 
 

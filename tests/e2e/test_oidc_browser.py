@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from capabilities.rules.hosts import replace_dashboard_host
 from tests.e2e.browser import Visitor, log_in, open_window
 from tests.support.oidc_process import RunningProvider, run_oidc_provider
 from tests.support.site import Site, running_site
@@ -35,7 +36,7 @@ def phone(site: Site, browser: Browser) -> Iterator[Visitor]:
     with open_window(browser, site, width=PHONE) as window:
         yield window
         # The provider's own pages want things from the network.
-        ours = [text for text in window.complaints if text.startswith(site.url)]
+        ours = [text for text in window.complaints if replace_dashboard_host(text).startswith(site.url)]
         assert [text for text in ours if not any(code in text for code in REFUSALS)] == []
 
 

@@ -7,6 +7,7 @@ import os
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -154,6 +155,28 @@ def test_messages_of_websockets_pass_unchanged(service: Service) -> None:
     # A page of another service or of the site cannot use the visit.
     with pytest.raises(InvalidStatus, match="403"):
         service.socket("/socket", origin=Origin(f"http://other.localhost:{service.port}"))
+
+
+def test_browser_sends_no_cookie_of_the_dashboard_to_a_public_port(site: Site, window: Visitor) -> None:
+    port = find_free_port()
+    with build_web_image() as image:
+        site.cli("run", "--detach", "--name", "echo", "--cpu", "0.5", "-p", f"127.0.0.1:{port}:{PORT}", image)
+        try:
+            wait_for(lambda: _answers(port), what="the service's answer")
+            for host in ("127.0.0.1", "localhost"):
+                window.page.goto(site.url.replace("127.0.0.1", host))
+                expect(window.page.locator(".avatar-button")).to_be_visible()
+                window.page.goto(f"http://{host}:{port}/")
+                expect(window.page.locator("body")).to_contain_text("user-agent")
+                expect(window.page.locator("body")).not_to_contain_text("cookie")
+        finally:
+            site.cli("delete", "echo", "--stop")
+
+
+def _answers(port: int) -> bool:
+    with suppress(httpx.TransportError):
+        return httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).is_success
+    return False
 
 
 def test_page_for_a_closed_port_waits_for_the_service(site: Site, window: Visitor, deployment: str) -> None:

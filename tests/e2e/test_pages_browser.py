@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 import pytest
 from playwright.sync_api import Browser, Route, expect
 
+from capabilities.rules.hosts import replace_dashboard_host
 from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, open_window, wait_for_deployment_page
 from tests.support.require import require
 from tests.support.site import Site
@@ -182,7 +183,7 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     log = page.locator("#log-text")
     expect(log).to_contain_text("tick 3")
     assert page.evaluate("window.stayed") is True
-    assert page.url == f"{site.url}/deployments/admin/counter/"
+    assert window.path == "/deployments/admin/counter/"
     open_tab(page, "Details")
     expect(page.locator(".leg-done")).to_have_count(5)
     open_tab(page, "Logs")
@@ -422,7 +423,9 @@ def test_no_page_exceeds_the_script_and_style_size_budget(site: Site, window: Vi
             "[...document.querySelectorAll('script[src], link[rel=stylesheet]')].map((e) => e.src || e.href)"
         )
         for url in urls:
-            answer = window.context.request.get(url, headers={"Accept-Encoding": "gzip"})
+            answer = window.context.request.get(
+                replace_dashboard_host(url), headers={"Accept-Encoding": "gzip"}
+            )
             assert answer.ok, url
             sizes[url] = int(answer.headers.get("content-length") or len(answer.body()))
         assert sum(sizes[url] for url in urls) <= 250_000

@@ -59,7 +59,7 @@ def named(site: Site, browser: Browser) -> Iterator[Visitor]:
 def invited(site: Site, window: Visitor, name: str, role: str) -> Page:
     """Sign up by an invitation."""
     link = site.json("people", "invite", "--role", role)["link"]
-    window.page.goto(link.replace("127.0.0.1", "localhost"))
+    window.page.goto(link)
     expect(window.page.get_by_role("heading", name="You are invited")).to_be_visible()
     assert window.violations() == []
     window.page.get_by_label("Name").fill(name)

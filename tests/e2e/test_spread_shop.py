@@ -113,6 +113,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         for site in bed.sites:
             with closing(docker.DockerClient(site.docker, timeout=WAIT_S)) as engine:
                 shop_images.build_shop_images(engine)
+            site.cli("machines", "allow", "images")
         yield Shop(bed, tmp_path_factory.mktemp("shop"))
 
 

@@ -125,7 +125,7 @@ def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
         page.mouse.click(box["x"] + place["x"], box["y"] + place["y"])
         expect(page.get_by_role("heading", name="lab007")).to_be_visible()
         clean(window)
-        here = page.url.removeprefix(site.url)
+        here = window.path
         for width in (1440, 390):
             for theme in ("light", "dark"):
                 with open_window(browser, site, width=width, theme=theme, state=state) as other:

@@ -57,6 +57,7 @@ def sites(images: None) -> Iterator[tuple[Site, Site]]:
     with ExitStack() as stack:
         asking, providing = (stack.enter_context(running_site(migrated=True)) for _ in range(2))
         onboard_when_free(providing)
+        providing.cli("machines", "allow", "public_ports", "images")
         link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
         providing.cli("join", link, "--yes")
         yield asking, providing

@@ -119,7 +119,7 @@ def test_pages_back_up_a_volume_and_restore_a_file_and_the_whole_volume(site: Si
         file.write_text("spoilt")
         page.get_by_role("link", name="may").click()
         page.get_by_role("link", name="Restore only a&b").click()
-        paths = [page.url.removeprefix(site.url)]
+        paths = [window.path]
         page.get_by_label("In place").check()
         page.get_by_role("button", name="Restore").click()
         expect(page.get_by_text("Done")).to_have_count(1, timeout=WAIT_S * 1000)
@@ -132,7 +132,7 @@ def test_pages_back_up_a_volume_and_restore_a_file_and_the_whole_volume(site: Si
         ]
         page.get_by_role("button", name="Leave it out").click()
         expect(page.get_by_text("its owner leaves it out")).to_be_visible()
-        paths += [page.url.removeprefix(site.url), "/volumes/backups/"]
+        paths += [window.path, "/volumes/backups/"]
         assert window.complaints == []
     for width in (1440, 390):
         with open_window(browser, site, width=width, state=state) as window:

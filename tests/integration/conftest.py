@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterator
 
 import pytest
 
@@ -26,3 +27,13 @@ def idle(testbed: Bed) -> Bed:
     for site in testbed.sites:
         wait_for(functools.partial(is_idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
     return testbed
+
+
+@pytest.fixture
+def public_ports(idle: Bed) -> Iterator[None]:
+    """The second and third site open the ports of their guests."""
+    for site in idle.sites[1:]:
+        site.cli("machines", "allow", "public_ports")
+    yield
+    for site in idle.sites[1:]:
+        site.cli("machines", "allow", "public_ports", "--withdraw")

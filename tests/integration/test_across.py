@@ -38,6 +38,7 @@ def listens(address: str, port: int) -> bool:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("public_ports")
 def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     # A node opens its firewall only to sites that have answered it. Until then, work uses the private network.
@@ -186,6 +187,7 @@ def test_pin_to_an_unreachable_site_fails_with_that_reason(idle: Bed, tmp_path: 
     assert "cannot be reached" in failed["reason"] or "did not answer" in failed["reason"]
 
 
+@pytest.mark.usefixtures("public_ports")
 def test_compose_build_context_is_sent_to_another_site_and_built_there(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     (tmp_path / "site").mkdir()

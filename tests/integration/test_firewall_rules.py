@@ -39,6 +39,7 @@ def two_sites() -> Iterator[Bed]:
         Namespace(f"{found.sites[1].netns}-lan").serving("printer", PORT),
         Namespace(found.plan.hub).serving("internet", PORT),
     ):
+        found.sites[1].cli("machines", "allow", "public_ports")
         yield found
 
 
@@ -99,6 +100,22 @@ def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Be
     assert [reaches(guest, key, theirs), reaches(guest, key, PRINTER)] == [False, False]
     shut_down(guest, key)
     shut_down(host, other["id"])
+
+
+def test_port_of_a_guest_is_closed_to_the_lan_and_open_to_its_deployment(bed: Bed, tmp_path: Path) -> None:
+    guest, host = bed.sites
+    host.cli("machines", "allow", "public_ports", "--withdraw")
+    try:
+        key = deploy(guest, write_ensemble(tmp_path, on(("web", host), ("db", guest))))["id"]
+        for allocation in ("web", "db"):
+            becomes(guest, key, {"$DMS_WEB_HOST:$DMS_WEB_PORT_80": True}, allocation)
+        ports = {port["Service"]: port for port in host.json("lending")["Ports"]}
+        assert {service: port["Open"] for service, port in ports.items()} == {"web": False, "": True}
+        assert not reaches(guest, key, f"{host.address}:{ports['web']['Port']}", "db")
+        assert "machines allow public_ports" in guest.cli("get", "events", key, "-o", "wide").stdout
+        shut_down(guest, key)
+    finally:
+        host.cli("machines", "allow", "public_ports")
 
 
 def test_variables_of_a_closed_port_point_to_the_private_network(bed: Bed, tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.timeout(600)
 BOOT = "cat /proc/sys/kernel/random/boot_id"
 
 
+@pytest.mark.usefixtures("public_ports")
 def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     require("qemu")
     guest.write_bootable_disk(guest.write_guest_files(tmp_path))

@@ -156,7 +156,14 @@ def login_link(session: Session, name: str) -> None:
     services = set_up_account_services(session)
     name = name or services.resolve_administrator_name(ADMIN)
     link = _create_login_url(session, services, name)
-    session.show({"name": name, "login_url": link}, link)
+    # Programs read the JSON, and many of them cannot resolve the dashboard's name.
+    session.show({"name": name, "login_url": link}, _use_dashboard_host(link))
+
+
+def _use_dashboard_host(link: str) -> str:
+    from django.conf import settings
+
+    return link.replace("http://127.0.0.1:", f"http://{settings.DMS_DASHBOARD_HOST}:", 1)
 
 
 def _create_login_url(session: Session, services: ModuleType, name: str) -> str:

@@ -56,11 +56,12 @@ def read_readme_output() -> str:
 
 
 def copy_image(lender: Computer, image: Image = SLOW_PYTHON) -> None:
-    """Give the lender the image under its official name. The machine's own engine keeps it between runs."""
+    """Let the lender offer the image under its official name. The machine's own engine keeps it between runs."""
     with closing(connect_to_engine()) as engine:
         engine.api.timeout = lender.engine.api.timeout = PATIENCE_S
         (loaded,) = lender.engine.images.load(engine.images.get(image.build()).save())
     loaded.tag(image.official)
+    lender.site.cli("machines", "allow", "images", image.official)
 
 
 def list_card_statuses(lender: Computer) -> list[str]:

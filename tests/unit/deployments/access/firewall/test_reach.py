@@ -17,7 +17,7 @@ from node.firewall.addresses import is_local_interface_address, resolve_host_cac
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
 from node.firewall.rules.openings import format_opening
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
-from node.models import Peer
+from node.models import Allowance, Peer
 from tests.support.deployments import factories
 from tests.support.deployments.guest_jobs import create_known_site, get_job, make_container_ensemble
 from workers.executors.base import ExecutorError
@@ -124,6 +124,7 @@ def test_work_that_joins_another_network_inherits_its_egress_rules(node):
 
 
 def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
+    Allowance.objects.create(node=node, allowance="public_ports")
     deployment = get_job(create_known_site("lab"), make_container_ensemble({"public": 20080, "private": 80}))
     assert reach(deployment, node) == ["internet", "192.168.7.2:20080/tcp"]
     deployment.instances.update(status=Allocation.Status.FAILED)
@@ -134,6 +135,7 @@ def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
     ("bound", "opened"), [("192.168.7.2", ["192.168.7.2:20080/tcp"]), ("192.168.7.1", []), ("127.0.0.1", [])]
 )
 def test_published_port_address_opens_only_this_machine(node, bound, opened):
+    Allowance.objects.create(node=node, allowance="public_ports")
     deployment = get_job(
         create_known_site("lab"), make_container_ensemble({"public": f"{bound}:20080", "private": 80})
     )

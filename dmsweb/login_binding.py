@@ -1,0 +1,68 @@
+"""Ties a login to the browser's computer, where the site has neither TLS nor a host name of its own.
+
+At `http://192.168.1.5:8765`, a browser sends the site's cookies to that machine's public ports, too, and no attribute
+of a cookie prevents it. So the cookie holds the session's key encrypted for the client's address, and opens nothing for
+a workload or its owner.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64encode
+from collections.abc import MutableMapping
+from contextlib import suppress
+from typing import Any
+
+from cryptography.fernet import Fernet, InvalidToken
+from django.conf import settings
+from django.utils.crypto import salted_hmac
+
+from capabilities.rules.hosts import is_loopback_host
+from dmsweb.api.limits import Application, Receive, Scope, Send
+from dmsweb.proxy.rules.headers import Headers, parse_request_cookies
+
+
+class LoginBindingMiddleware:
+    """ASGI middleware that encrypts and decrypts the session cookie of plain HTTP from other computers."""
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        client = scope.get("client")
+        if not client or scope.get("scheme") in ("https", "wss") or is_loopback_host(client[0]):
+            await self._application(scope, receive, send)
+            return
+        cipher = Fernet(urlsafe_b64encode(salted_hmac(__name__, client[0], algorithm="sha256").digest()))
+
+        async def send_encrypted(message: MutableMapping[str, Any]) -> None:
+            if "headers" in message:
+                message["headers"] = [
+                    (name, _encrypt_session(cipher, value) if name.lower() == b"set-cookie" else value)
+                    for name, value in message["headers"]
+                ]
+            await send(message)
+
+        headers = _decrypt_session(cipher, scope["headers"])
+        await self._application({**scope, "headers": headers}, receive, send_encrypted)
+
+
+def _encrypt_session(cipher: Fernet, set_cookie: bytes) -> bytes:
+    cookie, separator, attributes = set_cookie.partition(b";")
+    name, _, key = cookie.partition(b"=")
+    if name != settings.SESSION_COOKIE_NAME.encode():
+        return set_cookie
+    return name + b"=" + cipher.encrypt(key) + separator + attributes
+
+
+def _decrypt_session(cipher: Fernet, headers: Headers) -> Headers:
+    """Return the headers with the session's key. A cookie that was not made for this client is dropped."""
+    own = settings.SESSION_COOKIE_NAME.encode()
+    cookies = []
+    for name, cookie in parse_request_cookies(headers):
+        if name != own:
+            cookies.append(cookie)
+            continue
+        with suppress(InvalidToken):
+            cookies.append(own + b"=" + cipher.decrypt(cookie.partition(b"=")[2]))
+    others = [header for header in headers if header[0] != b"cookie"]
+    return [*others, (b"cookie", b"; ".join(cookies))] if cookies else others
