@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import replace
 from ipaddress import IPv4Network
 
@@ -49,6 +50,8 @@ def check_consistency(ensemble: Ensemble, top: FieldReader) -> None:
     report, locator = top.report, SourceLocator(Mapping(top.items, top.mark, top.node.marks))
     _check_unique_names(ensemble, report, locator)
     node_by_allocation = _map_allocations_to_nodes(ensemble, report, locator)
+    if ensemble.nodes and not top.context.canonical:  # a version of an earlier release may have one
+        _check_all_placed(ensemble, node_by_allocation, report, locator)
     for name, node in ensemble.nodes.items():
         _check_ports(ensemble, name, node, report, locator)
         if node.redundancy:
@@ -83,6 +86,19 @@ def _check_unique_names(ensemble: Ensemble, report: ProblemReport, locator: Sour
             )
 
 
+def _check_all_placed(
+    ensemble: Ensemble, placed: Container[str], report: ProblemReport, locator: SourceLocator
+) -> None:
+    for name in ensemble.allocations:
+        if name not in placed:
+            report.error(
+                join_field_path("allocations", name),
+                locator.locate("allocations", name),
+                f"allocation {name} is on no node, so it would never run",
+                f"list it on a node: `allocations: [{name}]`; or remove it",
+            )
+
+
 def _map_allocations_to_nodes(
     ensemble: Ensemble, report: ProblemReport, locator: SourceLocator
 ) -> dict[str, str]:
@@ -105,14 +121,6 @@ def _map_allocations_to_nodes(
                 )
             else:
                 node_by_allocation[name] = node_name
-    for name in ensemble.allocations:
-        if ensemble.nodes and name not in node_by_allocation:
-            report.warn(
-                join_field_path("allocations", name),
-                locator.locate("allocations", name),
-                f"allocation {name} is on no node and will not run",
-                f"list it on a node: `allocations: [{name}]`",
-            )
     return node_by_allocation
 
 

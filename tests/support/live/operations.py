@@ -70,7 +70,7 @@ def remove_all_work(site: Site) -> None:
         site.cli("delete", key)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
         if volume["Name"] != DATASETS_VOLUME:  # it goes with its last dataset
-            site.ask("/dms/node/volume/delete", Name=volume["Name"])
+            site.ask("/dms/node/volume/delete", ID=volume["ID"], Name=volume["Name"])
 
 
 def free_the_disk(site: Site) -> None:

@@ -57,6 +57,7 @@ SECOND = BASE["allocations"]["a"]
         ("allocations", None, "allocations", "at least one allocation"),
         ("allocations", {}, "allocations", "at least one allocation"),
         ("nodes", None, "nodes", "at least one node"),
+        ("allocations/b", SECOND, "allocations.b", "is on no node"),
         ("version", "V2", "version", "unknown version"),
         ("escalation_strategy", "panic", "escalation_strategy", "redeploy, teardown"),
         ("subnet", {}, "subnet.join", "needs `join`"),
