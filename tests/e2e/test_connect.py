@@ -184,6 +184,7 @@ def test_services_cannot_connect_to_a_laptop(bed: Bed, shop: Shop, laptop: Names
     shop.apply({"web": one, "db": two})
     config = one.cli("connect", "shop").stdout
     address = config.partition("Address = ")[2].partition("/")[0]
+    run_ip_batch(["link set lo up"], laptop.name)
     with tunnel(laptop, config, tmp_path) as computer, laptop.serving("private") as server:
         assert computer.fetch(f"{address}:{server.port}") == "private"
         for service in ("web", "db"):
