@@ -75,7 +75,7 @@ ACTED_ON = {
     "allocations.*.move_after": ("deployments/operations/move/offline_jobs.py", ".move_after_ns"),
     "sleep_after": ("deployments/operations/sleep/services.py", "load_sleep_timeout_s"),
     "allocations.*.autoscale": ("deployments/operations/scaling/services.py", "autoscaled"),
-    "allocations.*.backup": ("deployments/storage/backup/selectors.py", "spec.backup"),
+    "allocations.*.backup": ("deployments/storage/backup/databases.py", "spec.backup"),
     "allocations.*.revision": ("deployments/rules/versions.py", "spec.revision"),
     "allocations.*.replicas": ("deployments/spec/ensemble/replica_expansion.py", "spec.replicas"),
     "allocations.*.spread": ("deployments/spec/ensemble/replica_expansion.py", ".spread"),
