@@ -11,7 +11,7 @@ from devtools.references.ensemble import ensemble_page
 from devtools.references.environment import environment_page
 from devtools.references.limits import internal_limits_page, limits_page
 from devtools.references.notices import notices_page
-from devtools.references.retention import render_tables_page, retention_page
+from devtools.references.retention import render_tables_page
 from devtools.references.upgrade import upgrade_page
 
 
@@ -24,7 +24,6 @@ def references() -> dict[str, str]:
         "reference/environment.md": environment_page(),
         "reference/numeric-limits.md": limits_page(),
         "reference/notification-types.md": notices_page(),
-        "operating/retention.md": retention_page(),
         "operating/upgrade-steps.md": upgrade_page(),
         "development/internal-limits.md": internal_limits_page(),
         "development/tables.md": render_tables_page(),

@@ -313,8 +313,8 @@ GROUPS: dict[str, list[Variable]] = {
     "Data retention": [
         V(
             "DMS_DEPLOYMENT_KEPT_S",
-            "How long [ended deployments](../operating/retention.md) are kept. `0` keeps them until "
-            "somebody deletes them.",
+            "How long [ended deployments](../operating/your-data.md#what-is-deleted-when) are kept. "
+            "`0` keeps them until somebody deletes them.",
         ),
         V("DMS_LOG_KEPT_S", "How long the logs and the downloaded results of ended deployments are kept."),
         V("DMS_SCHEDULE_RUNS_KEPT", "How many runs of a [schedule](schedules.md#runs) are kept."),

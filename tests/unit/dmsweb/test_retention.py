@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, timedelta
@@ -41,6 +42,9 @@ from deployments.models import (
 )
 from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.rules import states
+from deployments.storage.transfer.incoming import prune_incoming_copies
+from devtools.references.retention import list_rule_settings
+from devtools.references.tables import amount
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
 from tests.support.deployments import factories
@@ -48,7 +52,22 @@ from tests.support.rows import create_instance_row
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
-PAGES = ("docs/operating/retention.md", "docs/development/tables.md")
+# The rows of the manual's table of deletions that name no setting, with their models.
+KEPT_UNTIL_DELETED = {
+    "volumes, with or without a name": "node.Volume",
+    "secrets": "deployments.Secret",
+    "datasets": "deployments.DatasetVersion",
+    "schedules": "deployments.Schedule",
+    "accounts": "accounts.User",
+    "signed statements of costs": "deployments.Statement",
+}
+# The sweeps of files on a node's disk, which have no rule.
+FILE_SETTINGS = {"crashed_kept_s", "files_kept_s", "image_kept_s", "job_cache_kept_s", "schedule_runs_kept"}
+# Periods of the site's own bookkeeping, which the manual leaves out.
+INTERNAL_PERIODS = {
+    *("allocation_samples_raw_s", "audit_seals_longer_s", "bid_requests_kept_s", "deliveries_kept_s"),
+    *("exec_lost_s", "idempotency_kept_s", "login_kept_s", "peer_events_kept_s", "undelivered_kept_s"),
+}
 
 
 def all_models() -> list[type[models.Model]]:
@@ -84,13 +103,39 @@ def test_retention_rules_name_only_existing_tables() -> None:
 
 
 def test_docs_describe_every_retention_rule() -> None:
-    text = "".join((Path(settings.BASE_DIR) / page).read_text() for page in PAGES)
+    text = (Path(settings.BASE_DIR) / "docs/development/tables.md").read_text()
     missing = [
         rule.model
         for rule in iter_retention_rules()
         if not isinstance(rule, KeepForeverRule) and f"`{rule.model}`" not in text
     ]
     assert not missing
+
+
+def read_deletion_table() -> list[list[str]]:
+    """Return the rows of the manual's table of deletions: what, when, and the field of `Numbers`."""
+    page = (Path(settings.BASE_DIR) / "docs/operating/your-data.md").read_text()
+    lines = page.partition("## What is deleted when")[2].splitlines()
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.startswith("| ")]
+    return [[what, when, name.strip("`").removeprefix("DMS_").lower()] for what, when, name in rows[1:]]
+
+
+def test_manual_lists_each_period_of_the_retention_rules_with_its_default() -> None:
+    documented = {name: when for _, when, name in read_deletion_table() if name}
+    used = list_rule_settings()
+    assert {name for name in used if name.endswith("_s")} - documented.keys() == INTERNAL_PERIODS
+    assert documented.keys() - used == FILE_SETTINGS
+    for name, when in documented.items():
+        assert re.search(rf"\b{amount(name)}\b", when), f"{name} is {amount(name)}"
+
+
+def test_what_the_manual_says_stays_has_no_rule_that_expires_it() -> None:
+    # tests/unit/deployments/storage/results/test_retention.py checks the results.
+    staying = {what for what, _, name in read_deletion_table() if not name}
+    assert staying == {*KEPT_UNTIL_DELETED, "results that you have not downloaded"}
+    rules = [rule for model in KEPT_UNTIL_DELETED.values() for rule in of(model)]
+    (only_expiring,) = (rule for rule in rules if not isinstance(rule, KeepForeverRule))
+    assert only_expiring.by is prune_incoming_copies
 
 
 def test_failing_retention_rule_does_not_stop_the_others(
