@@ -205,7 +205,23 @@ class Context(Recorded):
         return self.name
 
 
-class Token(Recorded):
+class Credential(models.Model):
+    """Something that lets its holder in, and ends when the API token that has created it is revoked."""
+
+    made_with = models.CharField(
+        "created with token",
+        max_length=64,
+        blank=True,
+        default="",
+        editable=False,
+        help_text="The key of the API token with which this was created, if any. Revoking that token ends it.",
+    )
+
+    class Meta:
+        abstract = True
+
+
+class Token(Recorded, Credential):
     """A UCAN token issued on this site: by the site, by one of its users, or by the key of another context."""
 
     not_recorded = ("nonce", "document", "former_holding", "warned_at")

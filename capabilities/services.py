@@ -159,7 +159,7 @@ def delegate_capabilities(
                 depth=depth,
                 chain=parent,
             )
-            store_issued_token(token)
+            store_issued_token(token, made_with=get_api_token_key(giver))
             return token
         problems.append(f"one covers {', '.join(parent.capabilities)}")
     raise Refusal(
@@ -170,7 +170,7 @@ def delegate_capabilities(
     )
 
 
-def store_issued_token(token: tokens.Token, context: str = "") -> None:
+def store_issued_token(token: tokens.Token, context: str = "", *, made_with: str = "") -> None:
     """Store a token that was issued here, so that its holder need not send it.
 
     `context` names the context whose key issued the token for use on other sites. Such a token is listed, and people
@@ -189,6 +189,7 @@ def store_issued_token(token: tokens.Token, context: str = "") -> None:
         parent=selectors.select_token_by_key(token.chain.key).first() if token.chain else None,
         context=context,
         audience=token.audience,
+        made_with=made_with,
         expires_at=ns_to_datetime(token.expires_ns),
     )
 
@@ -283,6 +284,12 @@ def get_api_scope(identity: Identity) -> ApiTokenScope | None:
     """Return the scope of the API token in use; None without one."""
     scope: ApiTokenScope | None = identity.__dict__.get("_scope")
     return scope
+
+
+def get_api_token_key(identity: Identity) -> str:
+    """Return the key of the API token in use; empty without one."""
+    scope = get_api_scope(identity)
+    return scope.key if scope is not None else ""
 
 
 def get_scoped_deployment_id(identity: Identity) -> str:

@@ -22,10 +22,10 @@ from capabilities.caller import detect_request_source, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.open.selectors import Publication, group_publications
+from deployments.access.sharing.values import format_visible_command, get_visible_ensemble, get_visible_source
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.chain.rest import PredecessorNamesMixin
 from deployments.lifecycle.notice.last_seen import record_owner_view
-from deployments.lifecycle.version.selectors import format_job_command
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
 from deployments.monitoring.periods.api import JobPeriodsSerializer
@@ -294,8 +294,12 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     orchestrator = serializers.CharField(source="orchestrator.name", read_only=True)
     version = serializers.IntegerField(source="version.number", read_only=True, help_text=VERSION_HELP)
     team = serializers.CharField(read_only=True, allow_null=True, help_text="The team that shares it.")
-    source = serializers.CharField(read_only=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
-    ensemble = serializers.JSONField(read_only=True, help_text="The parsed ensemble (V1).")
+    source = serializers.SerializerMethodField(  # type: ignore[assignment]
+        help_text="The YAML as submitted. Somebody who may only watch gets the ensemble without its values."
+    )
+    ensemble = serializers.SerializerMethodField(
+        help_text="The parsed ensemble (V1). Its values are *** for somebody who may only watch."
+    )
     manifest = serializers.SerializerMethodField()
     command = serializers.SerializerMethodField(
         help_text="A job's command, as typed in a shell. Empty for an image's own command and other deployments."
@@ -327,7 +331,16 @@ class DeploymentDetailSerializer(DeploymentSerializer):
 
     def get_command(self, row: Deployment) -> str:
         """Return the command of a job."""
-        return format_job_command(row)
+        return format_visible_command(get_caller_identity(self.context["request"]), row)
+
+    def get_source(self, row: Deployment) -> str:
+        """Return its text."""
+        return get_visible_source(get_caller_identity(self.context["request"]), row)
+
+    @extend_schema_field(serializers.JSONField())
+    def get_ensemble(self, row: Deployment) -> dict[str, object]:
+        """Return its ensemble."""
+        return get_visible_ensemble(get_caller_identity(self.context["request"]), row)
 
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
@@ -351,7 +364,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     @schema_from_return_type
     def get_manifest(self, row: Deployment) -> Manifest:
         """Return the manifest: each allocation with its node, address and ports."""
-        return build_deployment_manifest(row)
+        return build_deployment_manifest(row, get_caller_identity(self.context["request"]))
 
     class Meta(DeploymentSerializer.Meta):
         fields = (

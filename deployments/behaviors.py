@@ -239,7 +239,9 @@ def deployment_manifest(
 ) -> messages.DeploymentManifestResponse:
     """Return the manifest of a deployment: each allocation with its node, address and ports."""
     return messages.DeploymentManifestResponse(
-        manifest=build_deployment_manifest(deployment_get(call.invoker, request.id, to=call.path))
+        manifest=build_deployment_manifest(
+            deployment_get(call.invoker, request.id, to=call.path), call.invoker
+        )
     )
 
 
@@ -332,7 +334,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         reason_code=deployment.reason_code,
         reason_fields=deployment.reason_fields,
         reasons=deployment.reasons,
-        manifest=build_deployment_manifest(deployment),
+        manifest=build_deployment_manifest(deployment, call.invoker),
         allocations=[
             serialize_allocation(row) | {"service": services.get(row.name) or row.name} for row in instances
         ],

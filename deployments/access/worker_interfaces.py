@@ -120,6 +120,8 @@ class ExecCommand:
     room: tuple[int, str] | None = None
     # The socket of that node at which the upload reserves its space.
     space_socket: str = ""
+    # The files and folders with secrets, whose content is not returned. That node sets this, too.
+    withheld: tuple[str, ...] = ()
 
     @property
     def ssh(self) -> SshCommand | None:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from uuid import UUID
 
+from capabilities.models import Identity
+from deployments.access.sharing.values import may_read_values
 from deployments.access.subnet.manifest import AllocationAddress, build_deployment_subnet
 from deployments.models import Deployment
 from deployments.models.allocation import SERVING_OR_SPARE
@@ -20,6 +22,7 @@ from deployments.spec.ensemble.manifest import (
     format_allocation_id,
     format_manifest_key,
 )
+from deployments.spec.ensemble.redaction import redact_members
 from deployments.spec.ensemble.standby import format_standby_name
 from deployments.spec.formats.manifest import AllocationManifest, Manifest, NodeManifest
 from node.actors.rules.handle import Handle, HandleDocument
@@ -31,11 +34,15 @@ COLUMNS = (
 )  # fmt: skip
 
 
-def build_deployment_manifest(deployment: Deployment) -> Manifest:
-    """Return the manifest: each allocation with its node, address and ports; empty before the placement."""
+def build_deployment_manifest(deployment: Deployment, viewer: Identity | None = None) -> Manifest:
+    """Return the manifest: each allocation with its node, address and ports; empty before the placement.
+
+    A `viewer` who may only watch gets the health checks without their values.
+    """
     rows = list(deployment.instances.filter(SERVING_OR_SPARE).values_list(*COLUMNS, named=True))
     if not rows:
         return {}
+    hides_values = viewer is not None and not may_read_values(viewer, deployment)
     standbys: dict[str, dict[int, str]] = {}
     for node, number in sorted({(row.ensemble_node, row.round) for row in rows if row.spare}):
         names_by_round = standbys.setdefault(node, {})
@@ -60,7 +67,9 @@ def build_deployment_manifest(deployment: Deployment) -> Manifest:
             else row.status,
             priv_addr=row.priv_addr,
             ports=row.ports,
-            healthcheck=row.spec__healthcheck,
+            healthcheck=redact_members(row.spec__healthcheck or {})
+            if hides_values
+            else row.spec__healthcheck,
             redundancy_group=row.name if row.ensemble_node in standbys else "",
             is_standby=row.spare,
         )

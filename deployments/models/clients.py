@@ -7,7 +7,7 @@ import secrets
 from django.db import models
 from django.utils import timezone
 
-from capabilities.models import Identity
+from capabilities.models import Credential, Identity
 
 
 def new_key() -> str:
@@ -15,7 +15,7 @@ def new_key() -> str:
     return secrets.token_hex(6)
 
 
-class SubnetClient(models.Model):
+class SubnetClient(Credential):
     """A computer in the private network of a deployment. The site knows only its public key.
 
     The row is deleted when somebody disconnects it, when it expires, when the deployment ends, and when its person may

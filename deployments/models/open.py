@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db import models
 from django.utils import timezone
 
-from capabilities.models import Identity
+from capabilities.models import Credential, Identity
 
 
 class Access(models.TextChoices):
@@ -16,7 +16,7 @@ class Access(models.TextChoices):
     EVERYBODY = "everybody", "everybody"
 
 
-class WebAddress(models.Model):
+class WebAddress(Credential):
     """The name of a port of a service in web addresses, such as `notebook` in `notebook.apps.example.org`.
 
     It belongs to the name of a deployment and its owner, so it stays the same for the next version. Nobody else ever
@@ -166,7 +166,7 @@ class Visit(models.Model):
         return f"{self.identity} at {self.address}"
 
 
-class ServiceToken(models.Model):
+class ServiceToken(Credential):
     """A program's access to one web address. It is valid while its creator may open the deployment."""
 
     address = models.ForeignKey(

@@ -9,7 +9,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
-from capabilities.models import Identity
+from capabilities.models import Credential, Identity
 from capabilities.statement_columns import StatedReason
 from deployments.rules.states import UpdateState, build_enum_choices
 
@@ -178,7 +178,7 @@ class Update(StatedReason):
         return f"update to {self.version}"
 
 
-class Hook(Recorded):
+class Hook(Recorded, Credential):
     """A secret webhook URL that reapplies a deployment. It is valid while its creator may change the deployment."""
 
     not_recorded = ("digest", "repositories")

@@ -284,7 +284,7 @@ class DeploymentPage:
     @cached_property
     def manifest(self) -> Manifest:
         """Its manifest; empty until everything is placed."""
-        return build_deployment_manifest(self.deployment)
+        return build_deployment_manifest(self.deployment, self._viewer)
 
     @cached_property
     def _last_update(self) -> Update | None:

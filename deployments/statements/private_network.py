@@ -15,6 +15,7 @@ class DisconnectCause(StrEnum):
     DEPLOYMENT_ENDED = "deployment_ended"
     EXPIRED = "expired"
     RIGHT_LOST = "right_lost"
+    REVOKED = "revoked"
 
 
 @statement("computer_connected")
@@ -43,6 +44,7 @@ class ComputerDisconnected(Statement):
             DisconnectCause.DEPLOYMENT_ENDED: "the deployment has ended",
             DisconnectCause.EXPIRED: "its time is over",
             DisconnectCause.RIGHT_LOST: f"{self.person} may no longer use the deployment",
+            DisconnectCause.REVOKED: "the API token that connected it is revoked",
         }
         return f"the computer {self.computer} of {self.person} is disconnected: {reasons[self.cause]}"
 

@@ -155,7 +155,7 @@ class ApiTokenAdmin(ReadOnlyAdmin):
     exclude = ["digest"]
     actions = ["revoke"]
     action_warnings = {
-        "revoke": "Programs with these tokens lose their access at once. This cannot be undone."
+        "revoke": "These tokens end at once, and so do the credentials that they created. This cannot be undone."
     }
 
     def describe_row(self, row: ApiToken) -> str:

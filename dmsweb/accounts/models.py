@@ -10,6 +10,7 @@ from django.db import models
 from knox.models import AbstractAuthToken, AuthTokenManager
 
 from capabilities.audit.recorder import Recorded, RecordedRows, register_recorded_model
+from capabilities.models import Credential
 from capabilities.token.rules.api_scope import ApiTokenScope
 
 
@@ -87,7 +88,7 @@ class DeviceLogin(models.Model):
         return f"login of {self.name} until {self.expires_at:%Y-%m-%d %H:%M}"
 
 
-class PersonInvitation(Recorded):
+class PersonInvitation(Recorded, Credential):
     """A single-use link that creates one account with a role. The row stores only its SHA-256."""
 
     not_recorded = ("digest",)

@@ -11,7 +11,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -36,9 +36,9 @@ def restore_site_backup(
 ) -> dict[str, Any]:
     """Restore `source` into an empty home. With `force`, first set an existing site aside.
 
-    Returns the manifest with two more members: `set_aside` is the folder of the previous site, or empty, and
-    `messages_from` the time from which all messages of peers are accepted again. Raises Refusal, and then nothing has
-    changed, except that volumes which were restored stay for the next try.
+    Returns the manifest with more members: `set_aside` is the folder of the previous site, or empty, `access` an
+    `AccessReport`, and `messages_from` the time from which all messages of peers are accepted again. Raises Refusal,
+    and then nothing has changed, except that volumes which were restored stay for the next try.
 
     Django must not be set up before, because its settings must name the folder in which the site is prepared.
     """
@@ -62,7 +62,7 @@ def restore_site_backup(
     try:
         progress("reading the backup")
         manifest = source.unpack(staged)
-        until_ns = _prepare(source, staged, home, manifest, force=force, progress=progress)
+        until_ns, access = _prepare(source, staged, home, manifest, force=force, progress=progress)
         parts = sorted({*SITE_PATHS, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
         aside = _set_aside(home, parts)
         for part in parts:
@@ -84,6 +84,7 @@ def restore_site_backup(
     return {
         **manifest,
         "set_aside": str(aside or ""),
+        "access": access,
         "messages_from": datetime.fromtimestamp(until_ns / NS, UTC).isoformat(timespec="seconds"),
     }
 
@@ -106,10 +107,10 @@ def _prepare(
     *,
     force: bool,
     progress: Callable[[str], None],
-) -> int:
+) -> tuple[int, Mapping[str, object]]:
     """Migrate the site in the folder `staged` to this release, and mark what it lacks.
 
-    Return until when messages must be refused.
+    Return until when messages must be refused, and the report on access.
     """
     os.environ["DMS_HOME"] = str(staged)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -118,7 +119,7 @@ def _prepare(
     django.setup()
     from django.db import DatabaseError, connections
 
-    from dmsweb.backup import databases, rows
+    from dmsweb.backup import access, databases, rows
     from dmsweb.database.schema import migrate_if_needed
     from node.actors import nonces
     from node.hosts.services import forget_all_hosts
@@ -131,6 +132,9 @@ def _prepare(
             status=409,
             hint="name an empty one, or use --force, which replaces its tables",
         )
+    replaced = access.read_replaced_access(
+        home, datetime.fromisoformat(manifest["created_at"]), datetime.now(UTC)
+    )
     progress("loading the databases")
     with databases.stage_database_dump(staged / "db"):
         try:
@@ -144,12 +148,13 @@ def _prepare(
             ) from error
         logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
         manifest["left_out"][:0] = rows.mark_rows_without_files((staged, home.root), logs=bool(logs))
+        access_report = access.end_removed_access(replaced)
         forget_all_hosts()
         source.complete(home, manifest, progress)
         until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
         nonces.set_expiry_floor(until_ns)
     connections.close_all()
-    return until_ns
+    return until_ns, access_report
 
 
 def _set_aside(home: Home, parts: list[str]) -> Path | None:

@@ -383,7 +383,7 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/token/new"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> TokenNewResponse: ...
     @overload
-    def __call__(self, path: Literal["/dms/token/revoke"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> WaysLeft: ...
+    def __call__(self, path: Literal["/dms/token/revoke"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> TokenRevokeResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/tokenomics/contract/approve_local", "/dms/tokenomics/contract/create", "/dms/tokenomics/contract/state", "/dms/tokenomics/contract/terminate"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ContractInfo: ...
     @overload
@@ -777,7 +777,7 @@ class Helper(Protocol):
     @overload
     def __call__(self, session: object, path: Literal["/dms/token/new"], payload: Mapping[str, object], *, yes: bool = ...) -> TokenNewResponse: ...
     @overload
-    def __call__(self, session: object, path: Literal["/dms/token/revoke"], payload: Mapping[str, object], *, yes: bool = ...) -> WaysLeft: ...
+    def __call__(self, session: object, path: Literal["/dms/token/revoke"], payload: Mapping[str, object], *, yes: bool = ...) -> TokenRevokeResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/tokenomics/contract/approve_local", "/dms/tokenomics/contract/create", "/dms/tokenomics/contract/state", "/dms/tokenomics/contract/terminate"], payload: Mapping[str, object], *, yes: bool = ...) -> ContractInfo: ...
     @overload
@@ -1405,6 +1405,7 @@ TokenEntry = TypedDict("TokenEntry", {"Key": str, "Name": str, "Capabilities": l
 TokenListDocument = TypedDict("TokenListDocument", {"tok": NotRequired[list[TokenDocument]]})
 TokenListResponse = TypedDict("TokenListResponse", {"Tokens": list[TokenEntry]})
 TokenNewResponse = TypedDict("TokenNewResponse", {"Key": str, "Name": str, "Capabilities": list[str], "Deployment": str, "CreatedAt": str, "ExpiresAt": NotRequired[str], "Token": str})
+TokenRevokeResponse = TypedDict("TokenRevokeResponse", {"AlsoRevoked": list[str]})
 Tombstone = TypedDict("Tombstone", {"allocation_id": str, "deployment_id": str, "deployment_name": str, "name": str, "owner_did": str, "node_name": str, "executor": str, "image": NotRequired[str], "status": str, "reason": NotRequired[str], "exit_code": NotRequired[int | None], "attempts": NotRequired[int], "created_at": str, "started_at": NotRequired[str | None], "ended_at": NotRequired[str | None], "deleted_at": NotRequired[str], "deleted_by": NotRequired[str]})
 Total = TypedDict("Total", {"amount": str, "currency": str})
 TotalDocument = TypedDict("TotalDocument", {"amounts": NotRequired[list[dict[str, str]]], "unpriced": NotRequired[int], "words": NotRequired[str]})
@@ -1445,7 +1446,6 @@ VolumeListResponse = TypedDict("VolumeListResponse", {"Volumes": list[VolumeItem
 VolumeMount = TypedDict("VolumeMount", {"Allocation": str, "Deployment": str, "Waits": bool, "Destination": str, "ReadOnly": bool, "WrittenBytes": int, "LimitBytes": int})
 Wanted = TypedDict("Wanted", {"Wanted": bool, "Why": str, "LeaseSeconds": NotRequired[float], "BudgetSeconds": NotRequired[float]})
 WaveDocument = TypedDict("WaveDocument", {"Wave": NotRequired[int], "Above": NotRequired[float], "Rate": NotRequired[float]})
-WaysLeft = TypedDict("WaysLeft", {"Ways": list[CapWay]})
 WireEndpoint = TypedDict("WireEndpoint", {"host": str, "port": int})
 WireHolding = TypedDict("WireHolding", {"segment": WireSegment, "addresses": list[str]})
 WireLink = TypedDict("WireLink", {"to": str, "way": str, "seen_at": NotRequired[WireEndpoint], "round_trip_ms": NotRequired[str]})

@@ -6,6 +6,7 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
@@ -15,16 +16,20 @@ from django.conf import settings
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import QuerySet
+from django.utils import timezone
 
 from capabilities.people.models import RoleHolding
+from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.lifecycle.version.selectors import find_readable_ensemble
-from deployments.models import Allocation, Deployment, Job, Sharing, Transfer, WebAddress
+from deployments.models import Allocation, Deployment, Job, Secret, Sharing, Transfer, WebAddress
 from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.storage.image.rules import OWN
 from deployments.storage.image.selectors import list_instance_images
+from deployments.storage.secret.rules.masking import can_mask
+from deployments.storage.secret.services import unseal_stored_secret
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
@@ -120,10 +125,27 @@ def _list_unoffered_guest_images(upgraded_at: datetime) -> Iterator[str]:
                 yield from names[:1]
 
 
+def _list_short_secrets(upgraded_at: datetime) -> Iterator[str]:
+    """Yield the names of the stored secrets that logs cannot mask."""
+    for name, sealed in Secret.objects.filter(changed_at__lt=upgraded_at).values_list("name", "sealed"):
+        with suppress(Refusal):  # a secret that cannot be read must not keep the site from starting
+            if not can_mask(unseal_stored_secret(sealed).data):
+                yield name
+
+
+def _list_orphaned_tokens(upgraded_at: datetime) -> Iterable[str]:
+    """Return the valid API tokens that have outlived the token that created them."""
+    valid = ApiToken.objects.filter(revoked_at=None).exclude(expiry__lt=timezone.now())
+    orphans = valid.exclude(made_with="").exclude(made_with__in=valid.values("token_key"))
+    return map(str, orphans.select_related("user"))
+
+
 SIGNS: Final[Mapping[str, Sign]] = {
     "passkeys": lambda at: Authenticator.objects.filter(type="webauthn", created_at__lt=at).exists(),
     "guest_ports": _list_guests_with_open_ports,
     "guest_images": _list_unoffered_guest_images,
+    "short_secrets": _list_short_secrets,
+    "orphaned_tokens": _list_orphaned_tokens,
     "operators": lambda _: RoleHolding.objects.filter(role__name="operator").exists(),
     "moved_volumes": lambda at: Transfer.objects.filter(
         update__isnull=False, state="done", created_at__lt=at

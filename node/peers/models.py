@@ -9,7 +9,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
-from capabilities.models import Identity
+from capabilities.models import Credential, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import ns_to_datetime
 from capabilities.statement_columns import StatedEvent
@@ -415,7 +415,7 @@ class Outgoing(models.Model):
         return f"{self.behavior} for {self.peer}"
 
 
-class Invitation(Recorded):
+class Invitation(Recorded, Credential):
     """An invitation to join this site: one site can use it, until it expires or is withdrawn.
 
     Its link contains a private key, of which only the DID is stored here. A token lets this DID, and nobody else, call

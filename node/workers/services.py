@@ -117,6 +117,7 @@ def invite_worker_node(
             admits_host=host,
             offers=[REDEEM],
             created_by=call.invoker,
+            made_with=services.get_api_token_key(call.invoker),
             expires_at=expires,
             member_until=expires,
         )

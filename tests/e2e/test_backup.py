@@ -121,6 +121,24 @@ def test_restored_site_decrypts_the_secrets_of_its_stored_settings(tmp_path: Pat
         assert not any(stored[name].encode() in copy for name in ("mail_password", "login_client_secret"))
 
 
+def test_restore_over_the_site_keeps_a_revoked_token_revoked(tmp_path: Path) -> None:
+    file = tmp_path / "site.dmsbackup"
+    with running_site() as site:
+        kept, leaked = (site.ask("/dms/token/new", Name=name) for name in ("kept", "leaked"))
+        site.json("backup", str(file))
+        site.ask("/dms/token/revoke", Key=leaked["Key"])
+        site.cli("down")
+        assert site.json("restore", str(file), "--force")["access"] == {
+            "ended": {"API tokens": ["leaked of admin"]},
+            "to_review": {},
+        }
+        site.up()
+        assert site.json("--token", leaked["Token"], "ps", check=False)["status"] == 401
+        site.json("--token", kept["Token"], "ps")
+        lose(site)
+        assert "leaked of admin" in site.cli("restore", str(file)).stdout
+
+
 def files_in(home: Path) -> set[str]:
     return {path.relative_to(home).as_posix() for path in home.rglob("*") if not path.is_dir()}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from functools import partial
 
 from django.conf import settings
@@ -29,6 +30,7 @@ from workers.storage.reservation.targets import UploadTarget
 from workers.storage.results.browsing import find_offline_results
 from workers.storage.results.finding import find_final_results
 from workers.storage.results.held_executions import open_execution_packer
+from workers.storage.secret.paths import list_secret_paths, list_volume_secret_paths
 from workers.storage.transfer.launcher import start_volume_endpoint
 from workers.storage.volume.folders import (
     create_volume_folder,
@@ -58,9 +60,13 @@ class AllocationTerminals:
             if is_node_elsewhere(allocation.node):
                 return _open_remote_allocation(allocation, command)
             executor, execution_id = require_local_execution(allocation)
+            if command.files:
+                command = replace(command, withheld=list_secret_paths(allocation.parsed_spec))
             if command.files == "pack" and allocation.is_waiting_for_disk:
                 path = command.argv[0] if command.argv else "/"
-                return open_execution_packer(executor, execution_id, path, get_archive_name(path))
+                return open_execution_packer(
+                    executor, execution_id, path, get_archive_name(path), command.withheld
+                )
             if command.files in ("unpack", "sftp"):
                 target = UploadTarget(allocation.node, allocation_id=allocation.pk)
                 return start_upload(target, command, partial(executor.open_terminal, execution_id))
@@ -88,6 +94,8 @@ class AllocationTerminals:
                 volume.node, partial(set_volume_folder_aside, settings.DMS_HOME.root), volume.owner
             )
         folder = get_volume_folder(settings.DMS_HOME.root, volume.folder, volume.name)
+        if command.files in READING:
+            command = replace(command, withheld=list_volume_secret_paths(volume))
         start = (
             partial(start_volume_endpoint, volume)
             if command.files in COPYING | SYNCING
@@ -153,7 +161,10 @@ def _open_ended_allocation(allocation: Allocation, command: ExecCommand) -> Term
     try:
         if is_node_elsewhere(allocation.node):
             return open_remote_terminal(allocation, command)
-        return open_execution_packer(*require_local_execution(allocation), held_path, get_archive_name(path))
+        withheld = list_secret_paths(allocation.parsed_spec)
+        return open_execution_packer(
+            *require_local_execution(allocation), held_path, get_archive_name(path), withheld
+        )
     except (OpenFailedError, ExecutorError) as error:
         if find_final_results(allocation) is None:
             raise

@@ -31,7 +31,7 @@ from deployments.storage.volume.selectors import find_volume_refusal
 from node.models import Volume
 
 Chunks = Generator[bytes, None, None]
-STATUS = {"not_found": 404, "exists": 409, "closed": 409}
+STATUS = {"withheld": 403, "not_found": 404, "exists": 409, "closed": 409}
 FACTS_MAX_BYTES = 4 << 20
 SEEN_S = 5.0
 

@@ -9,7 +9,7 @@ from typing import Final
 from django.db.models import F, Q
 
 from capabilities.models import Identity
-from capabilities.services import get_api_scope
+from capabilities.services import get_api_token_key
 from deployments.access.exec.rules import SshCommand
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, ExecSession, SshLogin
@@ -22,13 +22,12 @@ def remember_ssh_login(session: ExecSession, caller: Identity) -> SshLogin | Non
     """Return the login to which a session belongs, or None if it is no ssh session."""
     if session.allocation is None or session.files or session.attach or not SshCommand.parse(session.command):
         return None
-    scope = get_api_scope(caller)
     fields = {
         "allocation": session.allocation,
         "execution_id": session.execution_id,
         "owner": session.owner,
         "from_peer": session.source == "peer",
-        "token_key": scope.key if scope else "",
+        "token_key": get_api_token_key(caller),
         "user": session.user,
         "revoked": False,
     }
@@ -51,9 +50,9 @@ def recheck_ssh_logins(user_ids: Iterable[int]) -> None:
         enqueue_on_commit(END_REVOKED, queue=NETWORK_QUEUE)
 
 
-def revoke_ssh_logins(token_key: str) -> None:
-    """Mark the logins of an API token as revoked."""
-    SshLogin.objects.filter(token_key=token_key).update(revoked=True)
+def revoke_ssh_logins(token_keys: Iterable[str]) -> None:
+    """Mark the logins of API tokens as revoked."""
+    SshLogin.objects.filter(token_key__in=token_keys).update(revoked=True)
 
 
 def forget_ended_ssh_logins() -> None:

@@ -18,6 +18,7 @@ from capabilities.models import Identity
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
+from capabilities.services import get_api_token_key
 from deployments.access.open.rules import (
     PUBLISH,
     hash_access_secret,
@@ -55,7 +56,10 @@ def publish_address(
     address.access, address.link_digest = access, hash_access_secret(link) if link else ""
     address.link_ends_at = link_ends_at if link else None
     address.deployment, address.published_by = (None, None) if access == Access.LOGIN else (deployment, by)
-    address.save(update_fields=["access", "link_digest", "link_ends_at", "deployment", "published_by"])
+    address.made_with = get_api_token_key(by) if link else ""
+    address.save(
+        update_fields=["access", "link_digest", "link_ends_at", "deployment", "published_by", "made_with"]
+    )
     broadcast_rights_change(Identity.objects.filter(pk=address.owner_id))
     broadcast_deployment_change(deployment)
     return link

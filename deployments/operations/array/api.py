@@ -16,7 +16,6 @@ from deployments.lifecycle.chain.rest import PredecessorNamesMixin
 from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.models import Array
 from deployments.operations.array.behaviors import PATH, serialize_tasks
-from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.pages.arrays.lines import ARRAY_DISPLAY_STATE
 from node.pages.lists import paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
@@ -119,5 +118,5 @@ class ArrayViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnlyMode
         """List the tasks of the array in the order of their indices."""
         array = self.get_object()
         page = self.paginate_queryset(array.tasks.order_by("index")) or []
-        tasks = serialize_tasks(page, ParameterGrid(array.grid))
+        tasks = serialize_tasks(array, page, get_caller_identity(request))
         return self.get_paginated_response(self.get_serializer(tasks, many=True).data)

@@ -12,6 +12,7 @@ from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
 from deployments.access.sharing.teams import require_permitted_team
+from deployments.access.sharing.values import may_read_array_values
 from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
 from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Allocation, Array, ArrayTask
@@ -212,7 +213,7 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
     return messages.ArrayInfoResponse(
         array=_serialize_array(array, call.invoker),
         results={spec.name: _list_downloaded_paths(spec) for spec in specs},
-        tasks=serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
+        tasks=serialize_tasks(array, list(rows[: request.limit]), call.invoker),
     )
 
 
@@ -254,8 +255,9 @@ def _build_array_view(array: Array) -> messages.ArrayView:
     )
 
 
-def serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[messages.TaskView]:
+def serialize_tasks(array: Array, tasks: Sequence[ArrayTask], viewer: Identity) -> list[messages.TaskView]:
     """Return tasks with their allocations and machines, in one query."""
+    grid, shows_values = ParameterGrid(array.grid), may_read_array_values(viewer, array)
     placed = defaultdict[str | None, dict[str, str]](dict)
     rows = Allocation.objects.filter(deployment__in=[task.deployment_id for task in tasks], current=True)
     for deployment, key, machine in rows.order_by("pk").values_list("deployment", "pk", "node__name"):
@@ -263,8 +265,8 @@ def serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[mes
     return [
         messages.TaskView(
             index=task.index,
-            line=task.line,
-            values=grid.get_combination(task.index),
+            line=task.line if shows_values else "",
+            values=grid.get_combination(task.index) if shows_values else {},
             state=TaskState(task.state),
             tries=task.tries,
             exit_code=task.exit_code,

@@ -20,6 +20,7 @@ from deployments.operations.change.selectors import (
     versions_visible_to,
 )
 from deployments.rules.states import UpdateState
+from deployments.spec.ensemble.redaction import format_redacted_source, redact_ensemble
 from deployments.spec.formats.answers import Reason
 
 
@@ -62,7 +63,10 @@ class VersionSerializer(serializers.Serializer[Any]):
 
 
 class VersionDetailSerializer(VersionSerializer):
-    """A version with its ensemble. Only those who may change a deployment read a version that is not wanted."""
+    """A version with its ensemble. Only those who may change a deployment read a version that is not wanted.
+
+    Somebody who may only watch gets the wanted version without its values.
+    """
 
     source = serializers.CharField(allow_null=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
     ensemble = serializers.JSONField(allow_null=True, help_text="The parsed ensemble (V1).")
@@ -98,6 +102,10 @@ class VersionViewSet(viewsets.ReadOnlyModelViewSet[Version]):
     def retrieve(self, request: Request, *args: Any, **kwargs: Any) -> Response:
         """Return a version with its ensemble."""
         row = self.get_object()
-        readable = may_read_version(get_caller_identity(request), row)
-        documents = {name: getattr(row, name) if readable else None for name in ("source", "ensemble")}
+        source, ensemble = None, None
+        if may_read_version(get_caller_identity(request), row):
+            source, ensemble = row.source, row.ensemble
+        elif row.deployment.version_id == row.pk:
+            source, ensemble = format_redacted_source(row.ensemble), redact_ensemble(row.ensemble)
+        documents = {"source": source, "ensemble": ensemble}
         return Response(VersionSerializer(build_history_entries([row])[0]).data | documents)

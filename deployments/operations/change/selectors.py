@@ -17,6 +17,7 @@ from capabilities.people.naming import find_owner_filter, format_qualified_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import get_scoped_deployment_id
+from deployments.access.sharing.values import may_read_values
 from deployments.lifecycle.content.files import describe_changed_files
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import RELATED_DEFERRED_FIELDS, Deployment, Update, Version
@@ -174,7 +175,9 @@ def get_rollback_version(deployment: Deployment) -> Version:
 def may_read_version(identity: Identity, version: Version) -> bool:
     """Say whether somebody may read a version. One that is not wanted may hold what its owner has removed since."""
     deployment = version.deployment
-    return deployment.version_id == version.pk or not describe_access_denial(identity, deployment, UPDATE)
+    if deployment.version_id != version.pk and describe_access_denial(identity, deployment, UPDATE):
+        return False
+    return may_read_values(identity, deployment)
 
 
 def diff_versions(identity: Identity, before: Version | None, after: Version) -> Difference:

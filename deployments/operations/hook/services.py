@@ -11,7 +11,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from capabilities.services import get_api_scope, get_scoped_deployment_id
+from capabilities.services import get_api_scope, get_api_token_key, get_scoped_deployment_id
 from deployments.access.open.rules import hash_access_secret
 from deployments.access.sharing.checks import find_capability_refusal
 from deployments.models import Deployment, Hook
@@ -55,6 +55,7 @@ def create_or_renew_hook(
         hook.pull = hook.pull if pull is None else pull
         hook.workflow = hook.workflow if workflow is None else workflow.strip()
         hook.created_at, hook.expires_at = now, scope.until if scope else None
+        hook.made_with = get_api_token_key(by)
         hook.save()
         _record_hook_change(deployment, by, HookCreated(by.name, is_renewal=renew))
     return secret

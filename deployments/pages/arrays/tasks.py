@@ -73,7 +73,7 @@ class TaskPage:
     search: str
 
 
-def load_task_page(line: ArrayLine, query: Mapping[str, str]) -> TaskPage:
+def load_task_page(line: ArrayLine, query: Mapping[str, str], *, searches_lines: bool) -> TaskPage:
     """Return the page that the parameters in `query` describe: state, q (an index, or a part of a line), page."""
     state = query.get("state", "") if query.get("state") in set(TaskState) - {TaskState.QUEUED} else ""
     # PostgreSQL refuses a text with a null character.
@@ -83,7 +83,8 @@ def load_task_page(line: ArrayLine, query: Mapping[str, str]) -> TaskPage:
         rows = rows.filter(state__in=WAITING if state == TaskState.WAITING else [state])
     if search:
         is_index = search.isascii() and search.isdecimal() and len(search) <= INDEX_DIGITS
-        rows = rows.filter(Q(line__icontains=search) | (Q(index=int(search)) if is_index else Q()))
+        by_index = Q(index__in=[int(search)] if is_index else [])
+        rows = rows.filter(by_index | Q(line__icontains=search) if searches_lines else by_index)
     pages = KeyPaginator(rows, PAGE_ROWS)
     if not search:
         pages.count = line.counts.get(state, 0) if state else line.array.total

@@ -18,6 +18,7 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
+from deployments.access.sharing.values import may_read_array_values
 from deployments.lifecycle.allocation.logs import LOGS
 from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
 from deployments.lifecycle.chain.visibility import reveal_predecessors
@@ -68,10 +69,12 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
         mark_array_watched(array_row, identity, timezone.now())
     reveal_predecessors(identity, [array_row])
     specs = deserialize_ensemble(array_row.ensemble).allocations.values()
+    shows_values = may_read_array_values(identity, array_row)
     context = {
         "it": array_row,
         "line": line,
-        "tasks": load_task_page(line, request.GET.dict()),
+        "shows_values": shows_values,
+        "tasks": load_task_page(line, request.GET.dict(), searches_lines=shows_values),
         "may": {
             key: can_invoke(identity, behavior_path)
             and not describe_array_access_denial(identity, array_row, behavior_path)

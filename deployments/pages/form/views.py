@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
+from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.debug import sensitive_post_parameters
@@ -14,6 +15,7 @@ from django.views.decorators.http import require_POST
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.access.sharing.values import may_read_values
 from deployments.lifecycle.chain.rules import parse_after_options
 from deployments.lifecycle.chain.visibility import list_visible_waits
 from deployments.operations.schedule.rules import has_same_times
@@ -174,6 +176,8 @@ def _render_initial_form(request: HttpRequest) -> HttpResponse:
             )
         )
         row = get_object_or_404(rows, pk=again)
+        if not may_read_values(identity, row):
+            raise PermissionDenied(f"You may only watch {row.name}, so you cannot copy its text.")
         runs = row.owner_id == identity.pk and (
             row.paused or (row.status in states.UNFINISHED and not row.stopping)
         )

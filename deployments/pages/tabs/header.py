@@ -19,10 +19,11 @@ from deployments.access.open.selectors import Publication, list_publications
 from deployments.access.open.visits import ensure_web_address
 from deployments.access.sharing.selectors import SharingParty, list_colleague_names, list_sharing_parties
 from deployments.access.sharing.teams import list_permitted_teams
+from deployments.access.sharing.values import format_visible_command, may_read_values
 from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty
 from deployments.lifecycle.allocation.selectors import list_gpu_models
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble, format_job_command
+from deployments.lifecycle.version.selectors import find_job_spec, find_readable_ensemble
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.monitoring.periods.rules.periods import JobPeriods
 from deployments.monitoring.periods.selectors import load_job_periods
@@ -170,7 +171,12 @@ class DeploymentHeader:
     @property
     def command(self) -> str:
         """The command of a job."""
-        return format_job_command(self.deployment)
+        return format_visible_command(self.identity, self.deployment)
+
+    @cached_property
+    def shows_values(self) -> bool:
+        """Whether the person may read the values in its ensemble."""
+        return may_read_values(self.identity, self.deployment)
 
     @cached_property
     def periods(self) -> JobPeriods:

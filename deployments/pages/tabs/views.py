@@ -22,6 +22,7 @@ from deployments.access.browse.views import render_files_page
 from deployments.access.exec.rules import SSH_SUFFIX
 from deployments.access.exec.services import EXEC
 from deployments.access.open.traffic import summarize_traffic
+from deployments.access.sharing.values import get_visible_source
 from deployments.lifecycle.allocation.requests import get_allocation_or_404
 from deployments.lifecycle.allocation.views import STATS, load_usage_rows
 from deployments.lifecycle.notice.last_seen import record_owner_view
@@ -153,7 +154,8 @@ def show_settings(head: DeploymentHeader, hook_address: str = "") -> HttpRespons
     deployment = head.deployment
     hooked = head.may.change and may_have_hook(deployment)
     info = build_hook_info(deployment, timezone.now(), HOOK_CALLS_SHOWN) if hooked else None
-    return show_tab(head, "settings", hooked=info, hook_address=hook_address)
+    source = get_visible_source(head.identity, deployment)
+    return show_tab(head, "settings", source=source, hooked=info, hook_address=hook_address)
 
 
 @require_safe

@@ -39,7 +39,13 @@ from deployments.spec.ensemble.workload.options import RegistryLogin
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.secret.rules.generated import is_generated_secret
-from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, build_secret_placeholders
+from deployments.storage.secret.rules.masking import (
+    MIN_BYTES,
+    NO_MASKS,
+    SecretMasks,
+    build_secret_placeholders,
+    can_mask,
+)
 from deployments.storage.secret.rules.registries import (
     format_login_secret_name,
     list_dockerfile_registries,
@@ -90,6 +96,12 @@ def store_secret(
     if not data:
         raise _build_invalid_refusal(
             "Secret", "the value is empty", f"delete the secret instead: {DMS} secrets delete {name}"
+        )
+    if not can_mask(data):
+        raise _build_invalid_refusal(
+            "Secret",
+            f"the value is too short to be masked in logs: it needs a line of at least {MIN_BYTES} bytes",
+            "choose a longer value, or use a plain variable if it is not secret",
         )
     if len(data) > NUMBERS.secret_max_bytes:
         limit = f"a secret has at most {NUMBERS.secret_max_bytes} bytes, and this one has {len(data)}"

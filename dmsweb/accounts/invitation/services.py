@@ -20,7 +20,7 @@ from capabilities.people.services import (
 )
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
-from capabilities.services import ensure_user_identity
+from capabilities.services import ensure_user_identity, get_api_token_key
 from dmsweb.accounts.models import PersonInvitation, User
 from dmsweb.accounts.roles import assign_role, get_role, require_can_grant
 from dmsweb.accounts.services import build_unsaved_user, hash_link_secret, save_new_user
@@ -49,6 +49,7 @@ def invite_person(
         team=invited_team,
         name=name[:150],
         created_by=by,
+        made_with=get_api_token_key(by),
         expires_at=timezone.now() + timedelta(seconds=lifetime_s),
     )
     return row, reverse("invited", args=[secret])

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import json
-import shlex
-
 from pydantic import Field
 
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts import services
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.token import services as tokens
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.cap.ways import WORK_CONTINUES, Way, WaysLeft
 
 
 class TokenNewRequest(Message):
@@ -61,6 +56,15 @@ class TokenRevokeRequest(Message):
 
     key: str = Field(alias="Key", max_length=64)
     user: str = Field("", alias="User", description="Name of the account. Empty: the caller's own.")
+
+
+class TokenRevokeResponse(Message):
+    """The credentials that have ended together with a token."""
+
+    also_revoked: list[str] = Field(
+        alias="AlsoRevoked",
+        description="The credentials that were created with it, or with one of its tokens.",
+    )
 
 
 def _serialize_token(row: ApiToken) -> dict[str, object]:
@@ -128,26 +132,14 @@ def token_list(call: Call, request: Empty) -> TokenListResponse:
 @behavior(
     "/dms/token/revoke",
     request=TokenRevokeRequest,
-    response=WaysLeft,
+    response=TokenRevokeResponse,
     changes=True,
     audit="revoke an API token[ of {User:person}]",
 )
-def token_revoke(call: Call, request: TokenRevokeRequest) -> WaysLeft:
+def token_revoke(call: Call, request: TokenRevokeRequest) -> TokenRevokeResponse:
     """Revoke an API token at once. Open sockets and terminals that use it close.
 
-    Tokens that were created with it stay valid, so that a program can replace its own. The response lists them.
+    The tokens, hooks, links, open invitations and delegations that were created with it end, too.
     """
-    tokens.revoke_api_token(_resolve_token_owner(call, request.user), request.key)
-    return WaysLeft(
-        ways=[_describe_derived_token(row) for row in tokens.list_derived_api_tokens(request.key)]
-    )
-
-
-def _describe_derived_token(row: ApiToken) -> Way:
-    payload = json.dumps({"Key": row.token_key, "User": row.user.get_username()})
-    return Way(
-        through=f"The API token {row} ({row.token_key}) was created with the revoked one.",
-        capabilities=row.capabilities,
-        command=f"{DMS} actor cmd /dms/token/revoke {shlex.quote(payload)}",
-        effect=WORK_CONTINUES,
-    )
+    ended = tokens.revoke_api_token(_resolve_token_owner(call, request.user), request.key)
+    return TokenRevokeResponse(also_revoked=ended)

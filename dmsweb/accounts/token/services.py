@@ -23,8 +23,10 @@ from deployments.access.exec.ssh_logins import revoke_ssh_logins
 from deployments.selectors import deployment_get
 from dmsweb.accounts.live import announce_account_change
 from dmsweb.accounts.models import ApiToken, User
+from dmsweb.accounts.token.dependents import revoke_dependent_credentials
 
 
+@transaction.atomic
 def create_api_token(
     user: User,
     name: str = "",
@@ -71,6 +73,11 @@ def create_api_token(
         raise Refusal(
             "not_authorized", reason, status=403, hint="use a token with more rights, or the page API tokens"
         )
+    # The lock makes a revocation of the creating token wait, so that it finds the new one.
+    if scope is not None and any(
+        ApiToken.objects.select_for_update().filter(token_key=scope.key).values_list("revoked_at", flat=True)
+    ):
+        raise _build_auth_refusal("token_revoked", "this API token has just been revoked")
     _, text = ApiToken.objects.create(
         user=user,
         expiry=lifetime,
@@ -90,8 +97,11 @@ def list_valid_api_tokens(user: User) -> QuerySet[ApiToken]:
 
 
 @transaction.atomic
-def revoke_api_token(user: User, key: str) -> None:
-    """Revoke the user's API token whose first characters are `key`; raise Refusal if there is none."""
+def revoke_api_token(user: User, key: str) -> list[str]:
+    """Revoke the user's API token whose first characters are `key`, and all that was created with it.
+
+    Return the names of the other credentials that have ended. Raise Refusal if there is no such token.
+    """
     now = timezone.now()
     rows = (
         ApiToken.objects.filter(user=user, token_key=key, revoked_at=None) if key else ApiToken.objects.none()
@@ -99,20 +109,20 @@ def revoke_api_token(user: User, key: str) -> None:
     # The row stays for a while, so that callers with this token learn that it was revoked.
     if not rows.update(revoked_at=now, expiry=now):
         raise not_found("token", key)
-    revoke_ssh_logins(key)
-    announce_account_change(user.pk)
-
-
-def list_derived_api_tokens(key: str) -> list[ApiToken]:
-    """Return the valid API tokens that were created with this one, or with one of those."""
-    descendants: list[ApiToken] = []
-    keys = [key]
-    while keys:
-        level = list(ApiToken.objects.filter(made_with__in=keys).select_related("user").order_by("created"))
-        descendants += level
-        keys = [row.token_key for row in level]
-    now = timezone.now()
-    return [row for row in descendants if row.expiry is None or row.expiry > now]
+    keys, owners, ended = [key], {user.pk}, []
+    level = [key]
+    # Each level is revoked before the next is read, so a token that one of them is creating cannot be missed.
+    while children := list(ApiToken.objects.filter(made_with__in=level).select_related("user")):
+        level = [child.token_key for child in children]
+        valid = [child for child in children if child.expiry is None or child.expiry > now]
+        ApiToken.objects.filter(pk__in=[child.pk for child in valid]).update(revoked_at=now, expiry=now)
+        keys += level
+        owners |= {child.user_id for child in valid}
+        ended += [f"the API token {child} ({child.token_key})" for child in valid]
+    revoke_ssh_logins(keys)
+    for owner in owners:
+        announce_account_change(owner)
+    return ended + revoke_dependent_credentials(keys, now)
 
 
 def authenticate_api_token(text: str) -> ApiToken:

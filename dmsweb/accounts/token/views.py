@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
@@ -17,7 +18,7 @@ from capabilities.services import is_root
 from deployments.models import EXPECTED_TO_RUN
 from deployments.selectors import visible_to
 from dmsweb.accounts.token.services import list_valid_api_tokens
-from node.pages.requests import flash_refusals, flash_success, invoke_as_user
+from node.pages.requests import flash_refusals, invoke_as_user
 
 NEW = "/dms/token/new"
 DEPLOYMENTS_SHOWN = 50
@@ -62,7 +63,10 @@ def token_end(request: HttpRequest, key: str) -> HttpResponse:
     """Revoke one of the person's tokens."""
     with flash_refusals(request):
         response = invoke_as_user(request, "/dms/token/revoke", {"Key": key})
-        flash_success(request, "The API token has been revoked.", response)
+        others = (
+            f" With it have ended: {', '.join(response['AlsoRevoked'])}." if response["AlsoRevoked"] else ""
+        )
+        messages.success(request, f"The API token has been revoked.{others}")
     return redirect("tokens")
 
 

@@ -109,10 +109,10 @@ def logout(session: Session) -> None:
     if saved is None:
         session.show({"url": ""}, "not logged in to another site")
         return
-    warning = ""
     try:
         client = Transport.connect(session.home, saved.url, saved.token)
-        client.call("/dms/token/revoke", {"Key": saved.token[:KEY_LENGTH]})
+        ended = client.call("/dms/token/revoke", {"Key": saved.token[:KEY_LENGTH]}).get("AlsoRevoked", ())
+        warning = "".join(f"\nrevoked with this login: {name}" for name in ended)
     except Refusal as refusal:
         warning = f"; its API token could not be revoked ({refusal.detail}), so revoke it on the site's page API tokens"
     SavedLogin.delete(session.home)

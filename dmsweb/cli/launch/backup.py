@@ -25,6 +25,10 @@ from node.backup.rules.location import RepositoryLocation
 from node.machine.rules.quantities import format_mebibytes
 
 STREAM = "-"
+ACCESS_HEADINGS = {
+    "ended": "this access was removed or changed after the backup, and stays removed:",
+    "to_review": "this access is valid again, even if it was revoked after the backup; revoke what you no longer want:",
+}
 PATHS_SHOWN = 10
 
 
@@ -126,9 +130,13 @@ def restore(
         for line in _describe_exclusions(report["left_out"]):
             out.print_line(line)
         out.print_line(
-            "whatever people did after that time is undone: new accounts, deployments and secrets are gone, and "
-            "closed accounts, revoked tokens, ended shares and ended sites count again; end those once more"
+            "whatever people did after that time is undone: new accounts, deployments and secrets are gone"
         )
+        for key, heading in ACCESS_HEADINGS.items():
+            if report["access"][key]:
+                out.print_line(heading)
+            for kind, names in report["access"][key].items():
+                out.print_line(f"  {kind}: {'; '.join(names)}")
         out.print_line(
             f"the site refuses messages of other nodes that expire before {report['messages_from']}"
         )

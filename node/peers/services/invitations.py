@@ -155,6 +155,7 @@ def invite_site(
             offers=list(offers),
             asks=list(asks),
             created_by=call.invoker,
+            made_with=services.get_api_token_key(call.invoker),
             expires_at=expires,
             member_until=until,
         )

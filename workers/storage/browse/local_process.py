@@ -51,7 +51,9 @@ def build_program_source(modules: Sequence[str] = MODULES) -> str:
 def build_program_argument(command: ExecCommand, **where: Any) -> str:
     """Return the argument of the program; its module explains the members."""
     space = {"room": command.room, "space_socket": command.space_socket}
-    return json.dumps({"act": command.files, "words": command.argv, **space, **where})
+    return json.dumps(
+        {"act": command.files, "words": command.argv, "withheld": command.withheld, **space, **where}
+    )
 
 
 class FileProcess:

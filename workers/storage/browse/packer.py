@@ -14,6 +14,7 @@ from workers.storage.browse.tree import (
     FOLDER,
     MODE_BITS,
     NS,
+    WITHHELD,
     FileFacts,
     FileOperationError,
     FolderEntry,
@@ -42,6 +43,7 @@ def pack_tree_path(
     With `settle_s`, the archive has only files that their writers have finished; see `WriteDetector`.
     """
     place, name = tree.require_entry(path), get_archive_name(path)
+    tree.require_readable(place, path)
     packer = Packer(
         tree,
         leave_out,
@@ -128,6 +130,9 @@ class Packer:
         if place.kind == "other":
             if self._report_special_files:
                 self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
+            return
+        if self._tree.is_withheld(place):
+            self._leave_out(f"{format_file_name(path)} {WITHHELD}")
             return
         info.type = TYPES[place.kind]
         if place.kind == "link":

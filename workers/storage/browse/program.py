@@ -7,7 +7,8 @@ For a process without a control group, `belongs_in` names the file in its /proc 
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
 user's home folder. `room` has the most bytes that it may write, and what limits them. With
 `space_socket`, it reserves them there instead. The relative paths of a scan begin in `workdir`, which a look
-at the root reports. A second word of `pack` asks for finished files only: it is their time to settle, in ms.
+at the root reports. A second word of `pack` asks for finished files only: it is their time to settle, in ms. The
+files and folders in `withheld` are listed, but never read.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -77,6 +78,7 @@ def read_file_range(tree: Tree, path: str, first: int, limit: int) -> tuple[File
     place = tree.require_entry(path)
     if place.kind != "file":
         raise FileOperationError("not_a_file", f"{path} is no file")
+    tree.require_readable(place, path)
     handle = place.open()
     size = max(0, os.fstat(handle).st_size - first)
     size = min(size, limit) if limit else size
@@ -169,6 +171,8 @@ def serve_file_request(document: FileRequest, out: ProgramOutput) -> None:
 
 def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
     tree = open_requested_tree(document)
+    for secret in document.get("withheld", ()):
+        tree.withhold(secret)
     home = document.get("home", "")
     if "user" in document:
         account, process = resolve_container_account(tree, document["user"]), document["process"]

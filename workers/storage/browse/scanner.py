@@ -91,6 +91,8 @@ class Scanner:
                     continue
                 status = os.lstat(name, dir_fd=folder)
                 entry = FolderEntry(folder, name, status)
+                if self._tree.is_withheld(entry):
+                    continue
                 if entry.kind == "file":
                     yield from self._scan_file(entry, status, path)
                 elif entry.kind == "link":

@@ -251,6 +251,7 @@ class SftpServer:
             )
         if place.kind != "file":
             raise FileOperationError("not_a_file", f"{path} is no file")
+        self._tree.require_readable(place, path)
         response = self._register_handle(place.open(flags))
         self._space.release(place.status.st_size if wanted & TRUNCATES else 0)
         return response

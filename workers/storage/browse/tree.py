@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, Self, TypedDict
 
@@ -23,6 +23,7 @@ PIN: Final[int] = getattr(os, "O_PATH", 0)
 KINDS: Final = ((stat.S_ISDIR, "folder"), (stat.S_ISREG, "file"), (stat.S_ISLNK, "link"))
 # A program that runs as its owner does not travel: the owner is somebody else at the other end.
 MODE_BITS: Final = 0o1777
+WITHHELD: Final = "is a secret, which only the workload may read"
 SHOWN_MAX: Final = 200
 NS: Final = 10**9
 
@@ -47,6 +48,7 @@ class FileRequest(TypedDict, total=False):
 
     act: str
     words: list[str]
+    withheld: list[str]
     root: str
     process: int
     belongs: str
@@ -132,6 +134,7 @@ class Tree:
         self._only = only
         self.closed = closed
         self._opened = [root]
+        self._withheld: set[tuple[int, int]] = set()
 
     def __enter__(self) -> Self:
         return self
@@ -142,7 +145,25 @@ class Tree:
 
     def duplicate(self) -> Tree:
         """Return the same files as a tree that is closed by itself, for a program that finds many paths."""
-        return Tree(os.dup(self.root), self.closed, self._only)
+        tree = Tree(os.dup(self.root), self.closed, self._only)
+        tree._withheld = self._withheld
+        return tree
+
+    def withhold(self, path: str) -> None:
+        """Mark a file, or all in a folder, as a secret. The mark holds under every other name of the file, too."""
+        with suppress(FileOperationError, OSError):
+            for entry in walk_bottom_up(self.require_entry(path)):
+                if entry.status and entry.kind == "file":
+                    self._withheld.add((entry.status.st_dev, entry.status.st_ino))
+
+    def is_withheld(self, place: FolderEntry) -> bool:
+        """Say whether a place is a secret."""
+        return place.status is not None and (place.status.st_dev, place.status.st_ino) in self._withheld
+
+    def require_readable(self, place: FolderEntry, path: str) -> None:
+        """Raise FileOperationError for a secret."""
+        if self.is_withheld(place):
+            raise FileOperationError("withheld", f"{format_file_name(path)} {WITHHELD}")
 
     def resolve(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path, whose last step need not exist. With `follow`, it is not that of a link.

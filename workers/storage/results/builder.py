@@ -50,6 +50,7 @@ class ResultsBuilder:
         self._store, self._neighbor, self._on_chunk = store, neighbor, on_chunk
         self.entries: dict[bytes, BundleEntry] = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
         self._changes: dict[bytes, ChangeFilter] = {}
+        self._withheld: tuple[bytes, ...] = ()
         self._protection = store.protect_chunks()
         # Small files wait here, because only `finish` knows which of them share a chunk.
         self._spool = tempfile.TemporaryFile(dir=store.root)  # noqa: SIM115 - `__exit__` closes it
@@ -67,8 +68,18 @@ class ResultsBuilder:
         """Let a position hold only what the job has created or changed."""
         self._changes[b"%d" % position] = changes
 
+    def withhold(self, position: int, place: str, secret_paths: Iterable[str]) -> None:
+        """Keep the secrets inside the folder `place` out of its position."""
+        top = f"{place}/"
+        below = (
+            path.removeprefix(top) for path in map(posixpath.normpath, secret_paths) if path.startswith(top)
+        )
+        self._withheld += tuple(os.fsencode(f"{position}/{path}/") for path in below)
+
     def is_skipped(self, path: bytes) -> bool:
         """Return whether nothing at this path is a result."""
+        if (path + b"/").startswith(self._withheld):
+            return True
         position, _, below = path.partition(b"/")
         return bool(below) and position in self._changes and self._changes[position].is_skipped(below)
 

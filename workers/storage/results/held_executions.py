@@ -13,6 +13,7 @@ import tarfile
 from collections.abc import Generator
 from contextlib import closing
 from dataclasses import replace
+from pathlib import PurePosixPath
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.worker_interfaces import Terminal
@@ -34,6 +35,7 @@ from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
 from workers.storage.browse.output_terminal import OutputTerminal
 from workers.storage.browse.tree import FileFacts
+from workers.storage.secret.paths import is_secret_path
 
 
 def measure_held_execution(allocation: Allocation, executor: Runtime) -> int:
@@ -56,12 +58,14 @@ def release_held_executions(node: Node) -> None:
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 
 
-def open_execution_packer(executor: Streams, execution_id: str, path: str, top: str) -> Terminal:
+def open_execution_packer(
+    executor: Streams, execution_id: str, path: str, top: str, withheld: tuple[str, ...]
+) -> Terminal:
     """Pack a file or folder of an ended execution, which is called `top` in the archive. That needs no disk.
 
     The output is that of `workers.storage.browse.program`.
     """
-    output = _stream_packed_path(executor, execution_id, path, top)
+    output = _stream_packed_path(executor, execution_id, path, top, withheld)
     try:
         next(output)
     except (InvalidArchiveError, StopIteration):
@@ -69,11 +73,19 @@ def open_execution_packer(executor: Streams, execution_id: str, path: str, top: 
     return OutputTerminal(output, (InvalidArchiveError, ExecutorError))
 
 
-def _stream_packed_path(executor: Streams, execution_id: str, path: str, top: str) -> Generator[bytes]:
+def _stream_packed_path(
+    executor: Streams, execution_id: str, path: str, top: str, withheld: tuple[str, ...]
+) -> Generator[bytes]:
     """Yield nothing once the archive has begun, and then the facts and the archive."""
-    _, chunks = executor.open_archive(execution_id, path)
+    place, chunks = executor.open_archive(execution_id, path)
+    rename_root = make_root_renamer(os.fsencode(top))
+
+    def rename(name: bytes) -> bytes:
+        is_secret = is_secret_path(PurePosixPath(place, os.fsdecode(name.partition(b"/")[2])), withheld)
+        return b"" if is_secret else rename_root(name)
+
     with closing(chunks), open_chunk_stream(chunks) as archive:
-        entries = ArchiveFilter(make_root_renamer(os.fsencode(top))).filter_entries(archive)
+        entries = ArchiveFilter(rename).filter_entries(archive)
         if (first := next(entries, None)) is None:
             return
         yield b""

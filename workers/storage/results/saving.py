@@ -30,6 +30,7 @@ from workers.storage.results.held_executions import measure_held_execution
 from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.snapshot_folders import get_snapshot_folder
 from workers.storage.results.store import ResultsStore
+from workers.storage.secret.paths import list_secret_paths
 
 logger = logging.getLogger(__name__)
 # An engine that does not answer is asked so often.
@@ -101,7 +102,9 @@ def _write_version(
     spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
     lacking: list[str] = []
     with ResultsBuilder(store, neighbor=ResultsStore(get_snapshot_folder(allocation))) as builder:
-        collector = ResultsCollector(builder, store, alive, can_wait=can_wait)
+        collector = ResultsCollector(
+            builder, store, alive, can_wait=can_wait, withheld=list_secret_paths(spec)
+        )
         for position, path in enumerate(paths):
             if position == len(spec.named_results):
                 builder.keep_only_changes(
@@ -135,11 +138,12 @@ class ResultsCollector:
         alive: Callable[[str], None],
         *,
         can_wait: bool = False,
+        withheld: tuple[str, ...] = (),
     ) -> None:
         self.places: list[str] = []
         self.omissions: list[Omission] = []
         self._builder, self._store, self._alive = builder, store, alive
-        self._can_wait = can_wait
+        self._can_wait, self._withheld = can_wait, withheld
         self._disk_checked_at = 0.0
         self.limit_kind = OmissionKind.LOST
         self._limit_reason = ""
@@ -151,6 +155,7 @@ class ResultsCollector:
         for number in range(TRIES):
             try:
                 place, chunks = executor.open_archive(execution_id, path)
+                self._builder.withhold(position, place, self._withheld)
                 with closing(chunks):
                     self._add_archive(position, place, chunks)
                 self.places.append(place)

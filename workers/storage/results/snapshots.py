@@ -52,6 +52,7 @@ from workers.storage.results.snapshot_folders import (
     schedule_volume_measurement,
 )
 from workers.storage.results.store import ResultsStore, is_version_here, open_version
+from workers.storage.secret.paths import list_secret_paths
 from workers.streams import stream_requests
 from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
 from workers.streams.terminals import require_local_execution
@@ -171,7 +172,8 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
     if spec.keep_changes:
         changes = ChangeFilter.for_job(allocation)
         request["skipped"] = [f"{len(spec.named_results)}/{os.fsdecode(path)}" for path in changes.skipped]
-    with closing(executor.open_terminal(execution_id, ExecCommand(files=SCAN))) as terminal:
+    command = ExecCommand(files=SCAN, withheld=list_secret_paths(spec))
+    with closing(executor.open_terminal(execution_id, command)) as terminal:
         terminal.write(json.dumps(request).encode() + b"\n")
         with open_chunk_stream(_read_stdout(terminal)) as output:
             header = json.loads(output.readline(LINE_MAX_BYTES))

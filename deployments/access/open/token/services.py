@@ -11,7 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import get_api_scope
+from capabilities.services import get_api_scope, get_api_token_key
 from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, TOKEN_PREFIX, hash_access_secret
 from deployments.access.sharing.teams import broadcast_rights_change
 from deployments.models import Deployment, ServiceToken, WebAddress
@@ -56,6 +56,7 @@ def create_service_token(
         address=address,
         deployment=deployment,
         identity=by,
+        made_with=get_api_token_key(by),
         name=name,
         key=text[:TOKEN_KEY_LENGTH],
         digest=hash_access_secret(text),

@@ -11,7 +11,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from capabilities.services import get_api_scope
+from capabilities.services import get_api_scope, get_api_token_key
 from deployments.access.open.services import OPEN
 from deployments.access.sharing.checks import find_capability_refusal
 from deployments.access.subnet.clients.rules import CLIENT
@@ -45,6 +45,7 @@ def create_subnet_client(
         row = SubnetClient.objects.create(
             deployment=deployment,
             identity=by,
+            made_with=get_api_token_key(by),
             name=name,
             public_key=public_key,
             created_at=now,

@@ -15,6 +15,7 @@ from deployments.spec.formats.entries import ID_MAX, TIME, is_digest
 
 # Members that the translator and the command line write.
 FILES, BUNDLE, DATASET, MODIFIED = "files", "bundle", "dataset", "modified"
+SECRETS_FOLDER: Final = "/run/secrets"
 CHECKSUMS: Final = "sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}"
 SECRET_NAME: Final = TextRule(
     SECRET, "such as DB_PASSWORD or lab/vision/DB_PASSWORD", "is no name of a secret"
@@ -81,6 +82,9 @@ class FileSpec(Record):
     )
     secret: str = declare_field(
         field_types.text(SECRET_NAME), "the name of a secret, whose value is the content"
+    )
+    confidential: bool = declare_field(
+        field_types.flag(), "nobody can download it; always so for a `secret`, and below /run/secrets"
     )
     url: str = declare_field(
         field_types.text(), "the web address from which the node downloads it, read-only"

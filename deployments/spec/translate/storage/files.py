@@ -16,7 +16,7 @@ from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.names import SECRET
 from deployments.spec.ensemble.problems import SourcePosition
 from deployments.spec.ensemble.text.tree import Mapping, Scalar
-from deployments.spec.ensemble.workload.files import BUNDLE, MODIFIED
+from deployments.spec.ensemble.workload.files import BUNDLE, MODIFIED, SECRETS_FOLDER
 from deployments.spec.formats.entries import FILE, FOLDER, ID_MAX, MODE_MAX
 from deployments.spec.translate import compose_fields
 from deployments.spec.translate.notes import (
@@ -30,7 +30,6 @@ from deployments.spec.translate.notes import (
 
 # As in Compose, for a config or secret that is no file.
 DEFAULT_MODE = "0444"
-SECRETS = "/run/secrets"
 OTHERS_RUN = 0o001
 RIGHTS = ("uid", "gid", "mode")
 _DIGITS = re.compile(r"[0-9]{1,12}")
@@ -183,7 +182,7 @@ class LocalFiles:
     def read_service_files(self, service: ComposeSection) -> list[dict[str, Any]]:
         """Return the configs and secrets of a service as files."""
         entries: list[dict[str, Any]] = []
-        for kind, folder in (("configs", "/"), ("secrets", SECRETS)):
+        for kind, folder in (("configs", "/"), ("secrets", SECRETS_FOLDER)):
             for path, row in service.read_list(kind):
                 reference = ComposeSection(
                     self.notes, path, row if isinstance(row, Mapping) else Mapping({}, row.mark)
@@ -192,7 +191,8 @@ class LocalFiles:
                 place = posixpath.join(folder, reference.read_text("target") or name)
                 if (kind, name) not in self.shared:
                     self.notes.record_error(path, row.mark, f"there is no {name[:60]!r} in `{kind}`")
-                entries += self._build_file_entries(self.shared.get((kind, name)) or {}, place, reference)
+                files = self._build_file_entries(self.shared.get((kind, name)) or {}, place, reference)
+                entries += map(_mark_confidential, files) if kind == "secrets" else files
                 reference.report_unread_fields()
         return entries
 
@@ -215,6 +215,12 @@ class LocalFiles:
             else []
         )
         return [file | {"mode": DEFAULT_MODE} | rights for file in entries]
+
+
+def _mark_confidential(file: dict[str, Any]) -> dict[str, Any]:
+    """Mark a secret only if nothing else shows that it is one, so that most ensembles stay as they were."""
+    is_evident = "secret" in file or file["path"].startswith(f"{SECRETS_FOLDER}/")
+    return file if is_evident else file | {"confidential": True}
 
 
 def _normalize_target(target: str) -> str:

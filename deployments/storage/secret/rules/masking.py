@@ -4,7 +4,7 @@ A stored log has a *stand-in* in the place of each value: `***` and random lette
 no message contains the value, all positions in the log stay the same, and `run` can put the value back for the person
 whose command has printed it. Everybody else sees `***`.
 
-Values are looked for line by line. A line shorter than 8 bytes is not hidden: it would also occur elsewhere.
+Values are looked for line by line. A line shorter than `MIN_BYTES` cannot be hidden: its stand-in would be ambiguous.
 """
 
 from __future__ import annotations
@@ -18,10 +18,14 @@ from typing import Final
 from deployments.access.logs.text import NOTICE, LogPiece
 
 MASK: Final = b"***"
-MIN_BYTES: Final = 8
+MIN_BYTES: Final = 4
+# Below this length, `***` and so few letters could be a program's own output, or the stand-in of another value.
+LETTERS_MIN_BYTES: Final = 8
 # A longer line is hidden in parts, so that few bytes have to wait for the next piece of the log.
 PART_BYTES: Final = 128
 _LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+# Control characters that no terminal acts on, and that text does not contain.
+_CONTROLS: Final = bytes((*range(1, 5), 6, 16, 18, *range(20, 24), 25, *range(28, 32)))
 
 Pair = tuple[bytes, bytes]
 
@@ -33,10 +37,15 @@ def build_secret_placeholders(value: bytes, seed: bytes) -> list[Pair]:
     return [(part, _derive_placeholder(part, seed)) for part in parts]
 
 
+def can_mask(value: bytes) -> bool:
+    """Say whether a log hides any part of a value."""
+    return any(len(line.strip()) >= MIN_BYTES for line in value.splitlines())
+
+
 def _split_line(line: bytes) -> Iterator[bytes]:
     while len(line) > PART_BYTES:
         # The last part must not become too short to be hidden.
-        cut = min(PART_BYTES, len(line) - MIN_BYTES)
+        cut = min(PART_BYTES, len(line) - LETTERS_MIN_BYTES)
         yield line[:cut]
         line = line[cut:]
     if len(line) >= MIN_BYTES:
@@ -44,8 +53,9 @@ def _split_line(line: bytes) -> Iterator[bytes]:
 
 
 def _derive_placeholder(part: bytes, seed: bytes) -> bytes:
-    drawn = hashlib.shake_256(seed + part).digest(len(part) - len(MASK))
-    return MASK + bytes(_LETTERS[byte & 63] for byte in drawn)
+    prefix, alphabet = (MASK, _LETTERS) if len(part) >= LETTERS_MIN_BYTES else (MASK[:1], _CONTROLS)
+    drawn = hashlib.shake_256(seed + part).digest(len(part) - len(prefix))
+    return prefix + bytes(alphabet[byte % len(alphabet)] for byte in drawn)
 
 
 TimedBytes = tuple[int, bytes]

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.test import Client
 
 from capabilities.anchor import contexts
 from capabilities.config.numbers import NUMBERS
@@ -24,7 +22,6 @@ from capabilities.services import (
 from capabilities.token.rules.tokens import Token
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import set_user_active
-from dmsweb.accounts.token.services import authenticate_api_token, create_api_token
 from node.actors import invocation
 from node.models import Peer, ShownToken
 from node.peers.exclusions import clear_blocked_cache
@@ -174,23 +171,6 @@ def test_grants_of_a_disabled_account_fail_both_authorization_and_the_check_comm
     set_user_active(here.person.user, active=False)
     assert not is_admitted(here, sender)
     assert "is disabled" in check_capability(here, sender.did)["Why"]
-
-
-def test_revoking_an_api_token_lists_the_tokens_created_with_it(people) -> None:
-    def post(text: str, path: str, **body: Any) -> Any:
-        return Client().post(
-            f"/api/v1{path}", body, "application/json", headers={"authorization": f"Bearer {text}"}
-        )
-
-    first = create_api_token(people.bob, "first")
-    second = post(first, "/dms/token/new", Name="second").json()
-    third = post(second["Token"], "/dms/token/new", Name="third").json()
-    other = create_api_token(people.bob, "other")
-    assert len(post(other, "/dms/token/revoke", Key=second["Key"]).json()["Ways"]) == 1
-    (way,) = post(other, "/dms/token/revoke", Key=authenticate_api_token(first).token_key).json()["Ways"]
-    *_, path, asked = shlex.split(way["Command"])
-    assert post(other, path, **json.loads(asked)).json() == {"Ways": []}
-    assert post(third["Token"], "/dms/token/list").status_code == 401
 
 
 def test_only_a_root_sees_remaining_tokens_of_other_users(here: LocalSite) -> None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tarfile
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -376,3 +376,27 @@ def test_upload_counts_replaced_files_and_removes_stale_part_files(
     monkeypatch.setattr("workers.storage.browse.unpacker.PART_STALE_S", -1)
     assert unpacked(tree(tmp_path), "/", io.BytesIO(archive))["replaced"] == 1
     assert sorted(path.name for path in tmp_path.iterdir()) == [".dms-mine", "rows"]
+
+
+def test_secret_is_listed_but_not_returned_under_any_name(tmp_path: Path) -> None:
+    (tmp_path / "run/secrets").mkdir(parents=True)
+    (tmp_path / "run/secrets/key").write_text("made-up-key")
+    (tmp_path / "run/pid").write_text("ordinary")
+    (tmp_path / "link").symlink_to("/run/secrets")
+    (tmp_path / "twin").hardlink_to(tmp_path / "run/secrets/key")
+
+    def run(action: str, *words: str) -> bytes:
+        command = ExecCommand(files=action, argv=words, withheld=("/missing", "/run/secrets"))
+        with closing(FileProcess(build_program_argument(command, root=str(tmp_path)))) as process:
+            return b"".join(chunk for _, chunk in iter(process.read, None))
+
+    for path in ("/run/secrets/key", "/link/key", "/twin", "/run/../run/secrets//key"):
+        for output in (run("read", path, "0", "0"), run("pack", path)):
+            assert json.loads(output)["error"]["code"] == "withheld"
+    assert json.loads(run("look", "/link", "0", "9"))["entries"][0]["name"] == "key"
+    archive = run("pack", "/")
+    assert (b"made-up-key" in archive, b"ordinary" in archive, b"is a secret" in archive) == (
+        False,
+        True,
+        True,
+    )

@@ -24,6 +24,7 @@ from tests.support.results import read_files
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
 from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.held_executions import open_execution_packer
 from workers.storage.results.saving import ResultsCollector
 from workers.storage.results.store import ResultsStore
 
@@ -88,16 +89,30 @@ class Played:
         return sandbox.open_sandbox_archive(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
-def collect(executor, folder, *paths):
+def collect(executor, folder, *paths, withheld=()):
     store = ResultsStore(folder / "store")
     with ResultsBuilder(store) as builder:
-        collector = ResultsCollector(builder, store, lambda text: None)
+        collector = ResultsCollector(builder, store, lambda text: None, withheld=withheld)
         for path in paths:
             collector.add(executor, "execution", path)
         digest = builder.finish(paths).digest
     return collector, ResultsReader(
         store, ResultsVersion(digest=digest, paths=paths, places=collector.places)
     )
+
+
+def test_secret_inside_a_named_folder_is_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
+    (tmp_path / "work/out").mkdir(parents=True)
+    (tmp_path / "work/out/key").write_bytes(b"made-up-key")
+    (tmp_path / "work/out/key.txt").write_bytes(b"ordinary")
+    executor: Any = Played(tmp_path)
+    executor.asked = 1
+    _, reader = collect(executor, tmp_path, "out", withheld=("/work/out/key",))
+    assert read_files(reader) == {"/work/out/key.txt": b"ordinary"}
+    held = open_execution_packer(executor, "execution", "out", "out", ("/work/out/key",))
+    archive = b"".join(chunk for _, chunk in iter(held.read, None))
+    assert (b"made-up-key" in archive, b"ordinary" in archive) == (False, True)
 
 
 def test_results_over_the_size_limit_are_left_out_and_reported(

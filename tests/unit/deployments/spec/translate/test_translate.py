@@ -401,6 +401,16 @@ def test_no_workload_gets_real_time_priority() -> None:
     }
 
 
+def test_secret_outside_the_usual_folder_is_marked_as_confidential() -> None:
+    done = of(
+        "services: {web: {image: a, configs: [motd], secrets: [key, {source: key, target: /etc/key}]}}\n"
+        "configs: {motd: {content: hi}}\nsecrets: {key: {file: key}}\n",
+        files={"key": "k"}.get,
+    )
+    files = get_allocation_spec(done, "web").workload.files
+    assert [file.path for file in files if file.confidential] == ["/etc/key"]
+
+
 def test_files_configs_and_secrets_are_embedded_in_the_ensemble() -> None:
     beside = {"app.conf": "a = ${B}\n", "pages/index.html": "hello", "pages/sub/x.css": "", "key": "k"}
     done = of(

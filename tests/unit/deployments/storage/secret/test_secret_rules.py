@@ -128,7 +128,7 @@ def test_capitalized_first_segment_is_a_registry_as_in_docker() -> None:
 
 SEED = b"0123456789abcdef"
 KEY = b"-----BEGIN KEY-----\n" + b"x1y2" * 50 + b"\nshort\n-----END KEY-----\n"
-VALUES = (b"hunter2-hunter2", b"hunter2-", KEY)
+VALUES = (b"hunter2-hunter2", b"hunter2-", b"hunter2", b"4711", KEY)
 COVERS = SecretMasks(tuple(pair for value in VALUES for pair in build_secret_placeholders(value, SEED)))
 
 
@@ -148,7 +148,7 @@ def test_log_masks_secret_values_across_any_chunk_boundary(cuts: list[int], word
     ]
     stored = [piece for batch in COVERS.mask_log([[piece] for piece in pieces]) for piece in batch]
     hidden = joined([stored])
-    assert not any(line in hidden for value in VALUES for line in value.split(b"\n") if len(line) >= 8)
+    assert not any(line in hidden for value in VALUES for line in value.split(b"\n") if line)
     assert len(hidden) == len(text)
     # Each byte keeps its time, because a reader's position is a time and a number of bytes.
     assert [(at, len(data)) for at, _, data in _merged(stored)] == [

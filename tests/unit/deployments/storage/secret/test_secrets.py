@@ -71,7 +71,7 @@ def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place
         assert "did you mean API_KEY?" in caught.value.hint.replace("`", "")
         assert "secrets set API_KEI" in caught.value.hint
     assert not Deployment.objects.exists()
-    place.ask(place.alice, "secret/set", Name="BINARY", SecretBase64="AP8=")
+    place.ask(place.alice, "secret/set", Name="BINARY", SecretBase64="AP8A/w==")
     with pytest.raises(Refusal, match="BINARY is no text"):
         place.deploy(place.alice, "BINARY")
 
@@ -81,6 +81,8 @@ def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place
     [
         ({"Name": "a b", "Secret": "x"}, "no name of a secret"),
         ({"Name": "A"}, "the value is empty"),
+        ({"Name": "A", "Secret": "pin"}, "too short to be masked"),
+        ({"Name": "A", "Secret": "a\nb\n  c  \n"}, "too short to be masked"),
         ({"Name": "A", "Secret": "x" * 70_000}, "at most 65536 bytes"),
         ({"Name": "A", "SecretBase64": "?"}, "not base64"),
         ({"Name": "A", "Secret": "x", "Team": "no/team"}, "team"),

@@ -1,0 +1,56 @@
+"""Decides who may read the values in an ensemble: variables, commands and the content of files.
+
+They often hold passwords. So they go only to people who could get them anyway, with a terminal or a new version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from capabilities.models import Identity
+from capabilities.services import authorize
+from deployments.lifecycle.array_selectors import describe_array_access_denial
+from deployments.lifecycle.version.selectors import format_job_command
+from deployments.models import Array, Deployment
+from deployments.selectors import describe_access_denial
+from deployments.spec.ensemble.redaction import HIDDEN, format_redacted_source, redact_ensemble
+
+REVEALING: Final = ("/dms/node/deployment/update", "/dms/node/allocation/exec")
+SUBMITTING: Final = ("/dms/node/deployment/new", "/dms/node/deployment/array/new")
+
+
+def may_read_values(identity: Identity, deployment: Deployment) -> bool:
+    """Say whether somebody who sees a deployment may do more than watch it."""
+    return _may_read(identity, deployment.owner_id, partial(describe_access_denial, identity, deployment))
+
+
+def may_read_array_values(identity: Identity, array: Array) -> bool:
+    """Say whether somebody who sees an array may read its command, and the lines and grid values of its tasks."""
+    return _may_read(identity, array.owner_id, partial(describe_array_access_denial, identity, array))
+
+
+def _may_read(identity: Identity, owner_id: int, describe_denial: Callable[[str], str]) -> bool:
+    paths = (*SUBMITTING, *REVEALING) if identity.pk == owner_id else REVEALING
+    return any(authorize(identity, path).allowed and not describe_denial(path) for path in paths)
+
+
+def get_visible_source(identity: Identity, deployment: Deployment) -> str:
+    """Return the submitted text, or for a watcher one without values."""
+    if may_read_values(identity, deployment):
+        return deployment.source
+    return format_redacted_source(deployment.ensemble)
+
+
+def get_visible_ensemble(identity: Identity, deployment: Deployment) -> dict[str, object]:
+    """Return the ensemble document, for a watcher without values."""
+    if may_read_values(identity, deployment):
+        return deployment.ensemble
+    return redact_ensemble(deployment.ensemble)
+
+
+def format_visible_command(identity: Identity, deployment: Deployment) -> str:
+    """Return the command of a job, which is hidden from a watcher."""
+    command = format_job_command(deployment)
+    return HIDDEN if command and not may_read_values(identity, deployment) else command
