@@ -45,7 +45,11 @@ def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) 
     Raise Refusal, and change nothing, if a new instance cannot be committed. An instance that cannot start again
     fails.
     """
-    ensemble = parse_ensemble_document(request.ensemble).require_ensemble() if request.ensemble else None
+    ensemble = (
+        parse_ensemble_document(request.ensemble, stored=True).require_ensemble()
+        if request.ensemble
+        else None
+    )
     with transaction.atomic():
         deployment, job = _lock_existing_job(invoker, request)
         if deployment is not None and job is not None and request.generation <= job.generation:

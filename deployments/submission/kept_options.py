@@ -138,7 +138,7 @@ def _infer_overrides(owner: Identity, ensemble: Ensemble, source: str) -> Overri
     if ensemble.site or (len(peers) == 1 and all(peers)):
         overrides[Setting.PLACEMENT] = read_setting(Ensemble(), Setting.PLACEMENT)
     quota_ns = (load_account_limits(owner)[0].running_time_s or 0) * 10**9
-    from_file = parse_ensemble(source).ensemble
+    from_file = parse_ensemble(source, stored=True).ensemble
     if from_file and ensemble.max_runtime_ns not in (from_file.max_runtime_ns, quota_ns):
         overrides[Setting.MAX_RUNTIME] = from_file.max_runtime_ns
     return overrides

@@ -52,6 +52,7 @@ from deployments.storage.recovery.notices import list_recovery_warnings
 from deployments.storage.secret.generation import generate_missing_secrets
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.homes import build_ensemble_bid_request
 from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
 from deployments.storage.volume.services import require_no_new_shared_writers, require_single_writer
@@ -151,6 +152,7 @@ def submit_deployment(
         replaced = Deployment.objects.filter(owner=owner, name=deployment_name) if replace_same else ()
         require_no_new_network_shares(config, read_versions(replaced))
         require_no_new_shared_writers(config, read_versions(replaced))
+        require_external_volumes(owner, config)
     if not replace_same:
         require_single_writer(owner, deployment_name, config)
         require_unclaimed_addresses(owner, deployment_name, config)

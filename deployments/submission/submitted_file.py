@@ -58,20 +58,25 @@ class SubmittedFile:
 
 
 def parse_submitted_file(
-    ensemble: str | Mapping[str, Any], *, strict: bool = False, on: str = ""
+    ensemble: str | Mapping[str, Any], *, strict: bool = False, on: str = "", stored: bool = False
 ) -> SubmittedFile:
     """Parse an ensemble; raise Refusal `invalid_ensemble` with all errors and their lines.
 
     With `strict`, raise Refusal `warnings` if there are any warnings. `on` names the machine or site to run on.
+    `stored`: see `parse_ensemble`.
     """
     if isinstance(ensemble, str):
-        submitted = SubmittedFile(parse_ensemble(ensemble), ensemble)
+        submitted = SubmittedFile(parse_ensemble(ensemble, stored=stored), ensemble)
     else:
         text = json.dumps(ensemble, ensure_ascii=False, indent=2)
         # An object whose only key is V1 is parser output. Any other is handwritten, and is parsed as text so that
         # line numbers and placeholders are reported.
         is_canonical = set(ensemble) == {"V1"}
-        parsed = parse_ensemble_document(ensemble) if is_canonical else parse_ensemble(text)
+        parsed = (
+            parse_ensemble_document(ensemble, stored=stored)
+            if is_canonical
+            else parse_ensemble(text, stored=stored)
+        )
         submitted = SubmittedFile(parsed, text, is_canonical=is_canonical)
     submitted.parsed.require_ensemble()
     if strict:
@@ -100,7 +105,12 @@ def edit_submitted_file(submitted: SubmittedFile, edits: Mapping[KeyPath, object
         return submitted
     root, _ = unwrap_ensemble_data(parse_literal_yaml(submitted.text))
     text = set_yaml_values(submitted.text, {(*root, *path): value for path, value in edits.items()})
-    edited = parse_ensemble_document(json.loads(text)) if submitted.is_canonical else parse_ensemble(text)
+    # Its keys have been checked, and an edit may expand the anchors that excuse an unknown one.
+    edited = (
+        parse_ensemble_document(json.loads(text), stored=True)
+        if submitted.is_canonical
+        else parse_ensemble(text, stored=True)
+    )
     if edited.errors:
         raise Refusal("invalid_ensemble", edited.errors[0].message, status=422)
     # The warnings keep the line numbers of the caller's file.

@@ -191,7 +191,7 @@ def sync_publications(deployment: Deployment) -> None:
                     WebAddress.objects.filter(pk=address.pk).update(allocation=label)
             continue
         written = parse_ensemble(
-            Version.objects.values_list("source", flat=True).get(pk=deployment.version_id)
+            Version.objects.values_list("source", flat=True).get(pk=deployment.version_id), stored=True
         ).written
         if written is not None and address.service in written.allocations:
             continue

@@ -14,6 +14,7 @@ from deployments.placement.plan.services import plan_placement
 from deployments.spec.formats.answers import Doubt, NamedVolume, Reason
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.external import require_external_volumes
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -67,6 +68,7 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     requested = resolve_new_deployment(call.invoker, request, call.source)
     submitted_file = requested.submitted
     require_secrets(call.invoker, submitted_file.parsed.require_ensemble())
+    require_external_volumes(call.invoker, submitted_file.parsed.require_ensemble())
     placement_plan = plan_placement(
         owner=call.invoker,
         node=call.node,

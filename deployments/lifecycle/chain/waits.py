@@ -70,7 +70,7 @@ def build_waits(owner: Identity, name: str, ensemble: Ensemble, requested: Seque
         waits.append(wait)
     if any(wait.path for wait in waits):
         parse_submitted_file(
-            serialize_ensemble(_add_result_mounts(ensemble, waits))
+            serialize_ensemble(_add_result_mounts(ensemble, waits)), stored=True
         ).parsed.require_ensemble()
     return waits
 
@@ -223,7 +223,7 @@ def remount_awaited_results(
             with hide_predecessors_in_refusals(deployment, viewer=viewer):
                 raise Refusal("files_missing", text, status=409, hint=hint)
     if mounting != ensemble:
-        parse_submitted_file(serialize_ensemble(mounting))  # not every executor can mount them
+        parse_submitted_file(serialize_ensemble(mounting), stored=True)  # not every executor can mount them
     return mounting
 
 

@@ -141,7 +141,7 @@ def array_retry(call: Call, request: messages.RetryRequest) -> messages.RetryRes
     if (array.failed or array.cancelled or (resized and array.waiting)) and not (
         agreed or (array.agreed and not resized)
     ):
-        require_array_price_approval(array, resized or parse_submitted_file(array.ensemble))
+        require_array_price_approval(array, resized or parse_submitted_file(array.ensemble, stored=True))
     array, retried = retry_array(
         array, by=call.invoker, agreed=agreed, resized=resized.parsed.require_ensemble() if resized else None
     )
@@ -168,7 +168,7 @@ def _resize_ensemble(array: Array, request: messages.RetryRequest) -> SubmittedF
             resources["gpus"] = request.gpus
         elif request.gpus is not None:
             resources["gpus"] = (resources["gpus"][:1] or [{}]) * request.gpus
-    return parse_submitted_file(document)
+    return parse_submitted_file(document, stored=True)
 
 
 @behavior(

@@ -75,7 +75,7 @@ def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetim
     if not slots:
         return
     try:
-        submitted = parse_submitted_file(array.ensemble)
+        submitted = parse_submitted_file(array.ensemble, stored=True)
         if not array.agreed and find_price_limit(array.owner) is not None:
             # A price is that of the next free place, so each task needs a look of its own. It may ask other sites.
             slots = 1

@@ -42,6 +42,7 @@ from deployments.statements.arrays import ArrayCancelled, ArrayStoringTasks
 from deployments.statements.requests import StoppedWithArray
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.results.retention import build_only_copy_filter
+from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.services import require_deployable, resolve_deadline_s
@@ -88,6 +89,7 @@ def submit_array(
     require_only_tasks(ensemble)
     require_deployable(owner, node, apply_site_defaults(owner, ensemble, name_owners)[0], name_owners)
     require_no_new_network_shares(ensemble)
+    require_external_volumes(owner, ensemble)
     resolve_deadline_s(options.deadline_s)
     require_within_limits(owner, compute_demand(ensemble), ensemble.max_runtime_s)
     name = validate_deployment_name(derive_deployment_name(ensemble, options.name))

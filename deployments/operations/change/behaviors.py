@@ -49,6 +49,7 @@ from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.storage.secret.services import require_secrets
 from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.services import require_no_new_shared_writers
 from deployments.submission.compose_file import derive_project_name, parse_ensemble_or_compose
 from deployments.submission.kept_options import keep_earlier_options
@@ -239,6 +240,7 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
     submitted = override_max_runtime(submitted, request.max_runtime_s)
     require_secrets(call.invoker, submitted.parsed.require_ensemble())
     require_no_new_shared_writers(submitted.parsed.require_ensemble())
+    require_external_volumes(call.invoker, submitted.parsed.require_ensemble())
     machines = Machines.from_request(request.machines, call.source)
     response = _serialize_outlook(
         name, preview_first_version(call.invoker, call.node, submitted, name, machines)

@@ -52,7 +52,7 @@ def build_resize_change(deployment: Deployment, author: Identity, limits: JobLim
     text = set_yaml_values(source, edits)
 
     # The text lacks what the site has added to it, so only the limits are taken from it.
-    edited = parse_ensemble(text).require_ensemble()
+    edited = parse_ensemble(text, stored=True).require_ensemble()
     edited_spec = edited.allocations[spec.name]
     spec = replace(spec, resources=edited_spec.resources, max_runtime_ns=edited_spec.max_runtime_ns)
     max_runtime_ns = edited.max_runtime_ns if limits.max_runtime_s else running.max_runtime_ns
@@ -64,7 +64,9 @@ def build_resize_change(deployment: Deployment, author: Identity, limits: JobLim
 def _record_resized_settings(deployment: Deployment, resized_text: str) -> Overrides:
     """Return the overrides after a resize. An earlier record stays, because only that one is from the owner's file."""
     stored = load_stored_file(deployment, deployment.version)
-    before, after = (parse_submitted_file(text).original for text in (stored.source, resized_text))
+    before, after = (
+        parse_submitted_file(text, stored=True).original for text in (stored.source, resized_text)
+    )
     resized: Overrides = {
         setting: read_setting(before, setting) for setting in list_edited_settings(before, after)
     }

@@ -80,13 +80,16 @@ def _resolve_target_version(deployment: Deployment, options: RollbackOptions) ->
 
 def _read_replica_counts(version: Version) -> dict[str, int]:
     """Return the number of copies of each service, as its text has it."""
-    written = parse_ensemble(version.source).written
+    written = parse_ensemble(version.source, stored=True).written
     return {name: spec.replicas for name, spec in written.allocations.items()} if written else {}
 
 
 def _differ_only_in_scale(before: Version, after: Version) -> bool:
     """Say whether the texts of two versions differ in their copies, and in nothing else."""
-    old, new = parse_ensemble(before.source).written, parse_ensemble(after.source).written
+    old, new = (
+        parse_ensemble(before.source, stored=True).written,
+        parse_ensemble(after.source, stored=True).written,
+    )
     return old is not None and new is not None and old != new and _reset_replicas(old) == _reset_replicas(new)
 
 

@@ -53,7 +53,7 @@ def scale_version(
 ) -> tuple[str, EnsembleParseResult, Ensemble]:
     """Return a version with other numbers of copies: its text, that parsed, and the ensemble that would run."""
     running = load_version_ensemble(version.pk)
-    if (written := parse_ensemble(version.source).written) is None:
+    if (written := parse_ensemble(version.source, stored=True).written) is None:
         raise _build_not_scalable_refusal(deployment)
     root, _ = unwrap_ensemble_data(parse_literal_yaml(version.source))
     values: dict[KeyPath, int | bool] = {}
@@ -66,7 +66,7 @@ def scale_version(
             if value not in (None, getattr(spec, field)):
                 values[(*root, "allocations", spec.name, field)] = value
     text = set_yaml_values(version.source, values)
-    parsed = parse_ensemble(text)
+    parsed = parse_ensemble(text, stored=True)
     return text, parsed, _merge_into_running(adopt_running_names(parsed.require_ensemble(), running), running)
 
 

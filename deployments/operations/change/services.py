@@ -52,6 +52,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.replica_expansion import adopt_running_names
 from deployments.storage.secret.generation import generate_missing_secrets
 from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes
+from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.homes import list_mounted_volume_names
 from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
 from deployments.storage.volume.services import require_no_new_shared_writers, require_single_writer
@@ -136,6 +137,8 @@ def build_version_change(
     require_running_at_site(deployment, config)
     require_no_new_network_shares(config, read_versions([deployment]))
     require_no_new_shared_writers(config, read_versions([deployment]))
+    if parsed:  # without a new file, the deployment keeps the volumes that it was accepted with
+        require_external_volumes(owner, config)
     mounted = {name for node in wanted.nodes for name in list_mounted_volume_names(wanted, node)}
     volumes = [
         VolumeDescription(volume.name, volume.exists)

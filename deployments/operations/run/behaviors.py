@@ -17,6 +17,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.rules.names import derive_deployment_name
 from deployments.selectors import deployment_get
 from deployments.storage.dataset.selectors import pin_dataset_versions
+from deployments.storage.volume.external import require_external_volumes
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
@@ -78,6 +79,7 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     deployment = _get_own_deployment(call, request.id) if request.id else None
     if request.ensemble is not None:
         ensemble = parse_submitted_file(request.ensemble).parsed.require_ensemble()
+        require_external_volumes(call.invoker, ensemble)
     elif deployment is not None:
         ensemble = load_version_ensemble(deployment.version_id)
     else:

@@ -54,7 +54,8 @@ def build_one_off_submission(
             build_one_off_ensemble(
                 ensemble, spec, command, parent_id=parent_id, peer=_choose_peer(ensemble, spec, rows)
             )
-        )
+        ),
+        stored=True,
     )
     return (
         replace(submitted, name_owners=NameOwners.parse(deployment.name_owners)) if deployment else submitted

@@ -28,6 +28,7 @@ from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble, Timing
 from deployments.storage.dataset.selectors import pin_dataset_versions
+from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.network_shares import require_no_new_network_shares
 from deployments.storage.volume.services import require_no_new_shared_writers
 from deployments.submission import gate
@@ -100,6 +101,7 @@ def build_schedule_draft(
     earlier = [deserialize_ensemble(old.ensemble)] if old and old.ensemble else []
     require_no_new_network_shares(run_ensemble, earlier)
     require_no_new_shared_writers(run_ensemble, earlier)
+    require_external_volumes(owner, ensemble)
     if not request.dry_run:
         run = gate.AdmissionRequest(
             owner=owner,
@@ -141,7 +143,7 @@ def _keep_earlier_timing(from_file: Timing, old: Schedule | None) -> Timing:
     """Return the times of a file. Where the file has not changed them, those of the schedule stay."""
     if old is None:
         return from_file
-    old_file = None if old.one_off else parse_ensemble(old.source).ensemble
+    old_file = None if old.one_off else parse_ensemble(old.source, stored=True).ensemble
     from_old_file = old_file.timing if old_file else Timing()
     kept = {
         name: getattr(old.timing, name)

@@ -98,7 +98,7 @@ def _submit_shell(shell: JobShell, job: Allocation, now: datetime) -> None:
     if job.checkpoint_due:
         return
     parent = job.deployment
-    submitted = parse_submitted_file(serialize_ensemble(_choose_ensemble(job)))
+    submitted = parse_submitted_file(serialize_ensemble(_choose_ensemble(job)), stored=True)
     with transaction.atomic():
         lock_deployment(parent.pk)
         waiting = JobShell.objects.filter(pk=shell.pk, deployment=None)

@@ -63,5 +63,5 @@ def rebase_draft(deployment: Deployment, draft: VersionDraft) -> VersionDraft:
     # A higher base has failed. Its changes are what the draft is about, so they must not be merged away.
     base = deployment.versions.filter(number=draft.base, number__lt=wanted.number).first()
     text = merge_three_way(base.source, draft.text, wanted.source) if base else None
-    combined = text is not None and parse_ensemble(text).ensemble is not None
+    combined = text is not None and parse_ensemble(text, stored=True).ensemble is not None
     return VersionDraft(text if text and combined else draft.text, wanted.number, entry, draft.base, combined)

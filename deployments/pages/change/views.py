@@ -195,7 +195,9 @@ def _apply(
 
 def _build_payload(deployment: Deployment, draft: VersionDraft) -> dict[str, object]:
     """Return the request for a draft. The editor shows what options have chosen, so an edit there replaces that."""
-    before, after = (parse_ensemble(text).ensemble for text in (deployment.version.source, draft.text))
+    before, after = (
+        parse_ensemble(text, stored=True).ensemble for text in (deployment.version.source, draft.text)
+    )
     edited = list_edited_settings(before, after) if before and after else []
     return {"Ensemble": draft.text, "Reset": edited}
 

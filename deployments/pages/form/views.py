@@ -223,7 +223,7 @@ def _render_schedule_form(request: HttpRequest, draft: DeploymentDraft, key: str
     row = get_object_or_404(get_caller_identity(request).schedules.filter(service=None, one_off={}), pk=key)
     fields, written = (
         find_form_draft(get_caller_identity(request), row.source),
-        parse_ensemble(row.source).ensemble,
+        parse_ensemble(row.source, stored=True).ensemble,
     )
     draft = fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
     options = DeployFormOptions(

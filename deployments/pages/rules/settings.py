@@ -41,7 +41,7 @@ class ServiceSettings:
 
 def read_service_settings(text: str) -> list[ServiceSettings]:
     """Return the settings of the services; none if the text is no valid ensemble, or has too many."""
-    ensemble = parse_ensemble(text).ensemble
+    ensemble = parse_ensemble(text, stored=True).ensemble
     data = parse_literal_yaml(text)
     written = _group_by_service(data) if ensemble else {}
     if ensemble is None or len(written) > SERVICES_MAX:

@@ -30,7 +30,7 @@ from deployments.spec.ensemble.unsupported_fields import UnsupportedFields, coll
 ROOT = replace(
     Ensemble.get_shape(),
     quiet={"edge_constraints": "edges"},
-    unknown="ignored (fine when it only holds anchors)",
+    unknown="used only for its anchors",
     member="root key",
 )
 _ALLOCATIONS = "write `allocations:` with at least one allocation under it"
@@ -109,11 +109,16 @@ def build_problems_refusal(
     )
 
 
-def parse_ensemble(text: str | bytes, *, numbers: Numbers = NUMBERS) -> EnsembleParseResult:
-    """Return the ensemble in `text` (YAML or JSON), or what is wrong with it. No text makes it raise an exception."""
+def parse_ensemble(
+    text: str | bytes, *, stored: bool = False, numbers: Numbers = NUMBERS
+) -> EnsembleParseResult:
+    """Return the ensemble in `text` (YAML or JSON), or what is wrong with it. No text makes it raise an exception.
+
+    A `stored` text is one that a site has already accepted. Its unknown keys are no errors.
+    """
     report = ProblemReport()
     root = load_yaml_tree(text, report, numbers=numbers)
-    return _parse_tree(root, report, numbers)
+    return _parse_tree(root, report, numbers, stored=stored)
 
 
 def has_schedule(text: str) -> bool:
@@ -123,7 +128,7 @@ def has_schedule(text: str) -> bool:
 
 
 def parse_ensemble_document(
-    document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS
+    document: MappingABC[str, Any], *, stored: bool = False, numbers: Numbers = NUMBERS
 ) -> EnsembleParseResult:
     """Return the ensemble of V1 JSON (`{"V1": {..}}`) from outside, or what is wrong with it."""
     report = ProblemReport()
@@ -136,14 +141,16 @@ def parse_ensemble_document(
         limits_text = f"{numbers.ensemble_max_depth} levels or {numbers.ensemble_max_nodes} values"
         report.error("", SourcePosition(), f"the document has more than {limits_text}", "split the ensemble")
         return EnsembleParseResult(None, tuple(report.errors))
-    return _parse_tree(root, report, numbers)
+    return _parse_tree(root, report, numbers, stored=stored)
 
 
-def _parse_tree(root: Tree | None, report: ProblemReport, numbers: Numbers) -> EnsembleParseResult:
+def _parse_tree(
+    root: Tree | None, report: ProblemReport, numbers: Numbers, *, stored: bool
+) -> EnsembleParseResult:
     ensemble = None
     if isinstance(root, Mapping):
         try:
-            ensemble = _read_ensemble(root, report, numbers)
+            ensemble = _read_ensemble(root, report, numbers, stored=stored)
         except ParserLimitError as error:
             report.errors[:] = [error.problem]
     elif not report.errors:
@@ -182,7 +189,7 @@ def _is_missing_or_empty(top: FieldReader, key: str) -> bool:
     return node is None or (isinstance(node, Mapping) and not node.items)
 
 
-def _read_ensemble(root: Mapping, report: ProblemReport, numbers: Numbers) -> Ensemble:
+def _read_ensemble(root: Mapping, report: ProblemReport, numbers: Numbers, *, stored: bool) -> Ensemble:
     inner = root.items.get("V1")
     canonical = isinstance(inner, Mapping) and "allocations" not in root.items
     if canonical and isinstance(inner, Mapping):
@@ -191,9 +198,9 @@ def _read_ensemble(root: Mapping, report: ProblemReport, numbers: Numbers) -> En
         report.warn("ensembleV1", root.mark, "`ensembleV1` around the fields is an older form", "remove it")
         root = wrapped
     offered = (numbers.port_range_from, numbers.port_range_to)
-    top = FieldReader(
-        ParseContext(report, canonical, numbers.ensemble_max_nodes, offered), ROOT, root, "", root.mark
-    )
+    context = ParseContext(report, canonical, numbers.ensemble_max_nodes, offered, stored)
+    shape = replace(ROOT, tolerated=root.anchor_keys) if root.anchor_keys else ROOT
+    top = FieldReader(context, shape, root, "", root.mark)
     root_fields.check_format_version(top.context, top.items.get("version"))
     names = top.read_map("allocations")
     if len(names) > numbers.ensemble_max_allocations:

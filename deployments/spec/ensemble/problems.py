@@ -84,6 +84,11 @@ class ProblemReport:
         _add(self.errors, path, mark, message, hint)
 
     @property
+    def has_too_many_errors(self) -> bool:
+        """Whether there are so many errors that further ones are dropped."""
+        return len(self.errors) > MAX_PROBLEMS
+
+    @property
     def has_too_many_warnings(self) -> bool:
         """Whether there are so many warnings that further ones are dropped."""
         return len(self.warnings) > MAX_PROBLEMS

@@ -12,6 +12,8 @@ from deployments.spec.translate.project.interpolation import chain_variables
 from deployments.spec.translate.project.reader import BytesFileReader
 from deployments.spec.translate.project.variables import read_variables
 
+_PUT_BESIDE = "put it beside the compose file and deploy that folder"
+
 
 def read_environment(
     service: ComposeSection, contents: BytesFileReader, environ: Variables[str, str]
@@ -52,9 +54,8 @@ def read_label_files(
     labels: dict[str, str] = {}
     for name in service.read_texts("label_file"):
         if (content := contents(name)) is None:
-            service.record_difference(
-                "label_file", f"the file {name[:80]} cannot be read", "put it beside the file"
-            )
+            where, mark = service.format_path("label_file"), service.locate_key("label_file")
+            service.notes.record_error(where, mark, f"the file {name[:80]} cannot be read", _PUT_BESIDE)
         else:
             labels |= read_variables((name, content), chain_variables(labels, environ), service.notes)
     return labels
@@ -101,9 +102,8 @@ def _read_env_files(
         content = contents(name) if name else None
         if content is None:
             if required:
-                service.notes.record_difference(
-                    where, item.mark, f"the file {name[:80]} cannot be read", "put it beside the file"
-                )
+                hint = f"{_PUT_BESIDE}, or write `{{path: {name[:80]}, required: false}}`"
+                service.notes.record_error(where, item.mark, f"the file {name[:80]} cannot be read", hint)
         elif form not in ("", "raw"):
             service.notes.record_error(
                 where, item.mark, f"the format {form[:20]!r} is none of compose's", "write raw"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
 from capabilities.rules import units
 from deployments.spec.ensemble.problems import (
@@ -22,13 +22,17 @@ from deployments.spec.ensemble.problems import (
 from deployments.spec.ensemble.text.tree import UNFILLED, Scalar, Sequence, Tree, describe_node_type
 from deployments.spec.ensemble.text.tree import Mapping as MapNode
 
+# As in compose files, keys with this prefix are free for anchors and for other programs.
+EXTENSION_PREFIX: Final = "x-"
+
 
 @dataclass(frozen=True, slots=True)
 class MapShape:
     """The members that a map may have.
 
     `older` maps a former name to the current one, with a warning; `quiet` maps an equally good name without one.
-    `hints` has hints for unknown names.
+    `hints` has hints for unknown names. These are errors, except the `tolerated` ones, which the original has. A
+    warning says that such a member is `unknown`.
     """
 
     what: str
@@ -38,6 +42,7 @@ class MapShape:
     hints: Mapping[str, str] = field(default_factory=dict)
     unknown: str = "ignored"
     member: str = "key"
+    tolerated: Set[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +59,14 @@ class ParseContext:
     """State that all readers of one document share.
 
     A `canonical` document is V1 JSON, where a bare number is in the base unit and scripts are base64. `most` is the
-    number of values that templates may add.
+    number of values that templates may add. A `stored` one may have unknown keys, which releases up to 0.6 accepted.
     """
 
     report: ProblemReport
     canonical: bool = False
     most: int = 500_000
     offered_ports: tuple[int, int] = (0, 0)  # those that providers usually offer
+    stored: bool = False
     spent: int = 0
     within: CurrentAllocation = CurrentAllocation()
 
@@ -95,7 +101,7 @@ class FieldReader:
 
     def _normalize_keys(self) -> None:
         unknown = self.node.items.keys() - self.shape.known
-        if self.report.has_too_many_warnings:
+        if self.report.has_too_many_errors or (self.context.stored and self.report.has_too_many_warnings):
             unknown &= self.shape.older.keys() | self.shape.quiet.keys()
         for key in sorted(unknown, key=lambda name: self.node.locate_key(name).line):
             path, mark = join_field_path(self.path, key), self.node.locate_key(key)
@@ -104,23 +110,24 @@ class FieldReader:
                 continue
             modern = self.shape.older.get(key) or name
             if modern is None:
-                hint = self.shape.hints.get(key) or self.report.suggest(key, self.shape.known)
-                self.report.warn(
-                    path,
-                    mark,
-                    f"unknown {self.shape.member} `{key[:60]}`; it is {self.shape.unknown}",
-                    hint,
-                )
+                self._report_unknown_key(key, path, mark)
             elif modern in self.node.items:
-                self.report.warn(
-                    path,
-                    mark,
-                    f"`{key}` is an older form of `{modern}`, which is there too; it is ignored",
-                    f"remove `{key}`",
-                )
+                report = self.report.warn if self.context.stored else self.report.error
+                message = f"`{key}` is an older form of `{modern}`, which is there too"
+                report(path, mark, message, f"keep only `{modern}`")
             else:
                 self.items[modern] = self.items.pop(key)
                 self.report.warn(path, mark, f"`{key}` is an older form", f"write `{modern}`")
+
+    def _report_unknown_key(self, key: str, path: str, mark: SourcePosition) -> None:
+        if key.startswith(EXTENSION_PREFIX):
+            return
+        message = f"unknown {self.shape.member} `{key[:60]}`"
+        hint = self.shape.hints.get(key) or self.report.suggest(key, self.shape.known)
+        if self.context.stored or key in self.shape.tolerated:
+            self.report.warn(path, mark, f"{message}; it is {self.shape.unknown}", hint)
+        else:
+            self.report.error(path, mark, message, hint)
 
     def error(self, key: str, message: str, hint: str = "") -> None:
         """Report an error in member `key`, at the place of its value."""

@@ -97,7 +97,7 @@ def declare_engine_option(form: FieldType[Value], about: str, *, engine: str, fe
 
 @dataclass(frozen=True)
 class Record:
-    """A map of an ensemble. Errors call it `WHAT`. `OLDER` and `HINTS` are those of its `MapShape`.
+    """A map of an ensemble. Errors call it `WHAT`. `OLDER`, `HINTS` and `TOLERATED` are those of its `MapShape`.
 
     A `LENIENT` one loads a document that has further members, or null ones.
     """
@@ -106,6 +106,7 @@ class Record:
     REQUIRED: ClassVar[tuple[str, ...]] = ()
     OLDER: ClassVar[Mapping[str, str]] = {}
     HINTS: ClassVar[Mapping[str, str]] = {}
+    TOLERATED: ClassVar[frozenset[str]] = frozenset()
     LENIENT: ClassVar[bool] = False
 
     @classmethod
@@ -139,7 +140,8 @@ class Record:
     @cache
     def get_shape(cls) -> MapShape:
         """Return the members that people may write."""
-        return MapShape(cls.WHAT, cls.build_property_schemas().keys(), cls.OLDER, hints=cls.HINTS)
+        known = cls.build_property_schemas().keys()
+        return MapShape(cls.WHAT, known, cls.OLDER, hints=cls.HINTS, tolerated=cls.TOLERATED)
 
     @classmethod
     def read(cls, reader: FieldReader, /, *, without: Collection[str] = (), **overrides: object) -> Self:

@@ -44,7 +44,8 @@ class EdgeSpec(Spec):
     """A constraint between two nodes."""
 
     WHAT = "an edge"
-    HINTS: ClassVar = dict.fromkeys(("symetric", "symmetric"), "every edge holds both ways")
+    TOLERATED: ClassVar = frozenset({"symetric", "symmetric"})
+    HINTS: ClassVar = dict.fromkeys(TOLERATED, "every edge holds both ways")
 
     source: str = declare_field(field_types.text(), "the first node, as an alternative to `edges`", key="S")
     target: str = declare_field(field_types.text(), "the second node, together with `S`", key="T")

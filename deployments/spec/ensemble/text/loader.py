@@ -312,6 +312,7 @@ class _Loader:
     def _add(self, node: Tree, anchor: str | None) -> None:
         if anchor is not None:
             self.anchors[anchor] = node
+            self._record_anchor_key()
         if not self.stack:
             self.roots.append(node)
             return
@@ -326,6 +327,11 @@ class _Loader:
             frame.node.items[key] = node
             frame.node.marks[key] = frame.key_mark
         frame.key = None
+
+    def _record_anchor_key(self) -> None:
+        if self.stack and isinstance(root := self.stack[0].node, Mapping) and (key := self.stack[0].key):
+            root.anchor_keys = root.anchor_keys or set()
+            root.anchor_keys.add(key)
 
     def _list_merge_sources(self, node: Tree) -> list[Tree]:
         nodes: list[Tree] = node.items if isinstance(node, Sequence) else [node]

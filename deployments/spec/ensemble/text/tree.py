@@ -50,7 +50,7 @@ class Sequence:
 
 @dataclass(eq=False, slots=True)
 class Mapping:
-    """A map with text keys; `marks` holds the place of each key."""
+    """A map with text keys; `marks` holds the place of each key. The values of `anchor_keys` define anchors."""
 
     items: dict[str, Tree]
     mark: SourcePosition
@@ -58,6 +58,7 @@ class Mapping:
     units: int = 1
     depth: int = 1
     tag: str = ""
+    anchor_keys: set[str] | None = None  # only of a document's root
 
     def locate_key(self, key: str) -> SourcePosition:
         """Return where `key` is written, or where the map begins."""

@@ -76,6 +76,7 @@ SHAPES: Final = {
         _list_syntax_fields(name),
         hints=_UNKNOWN_FIELD_HINTS,
         unknown="passed to the executor unchecked",
+        tolerated={"network"},
     )
     for name in ("docker", "containerd", "process")
 } | {
@@ -121,7 +122,7 @@ def read_execution(parent: FieldReader, executor: str) -> Workload:
     flat = Mapping(field_nodes, node.mark, node.marks)
     execution = FieldReader(parent.context, SHAPES[syntax], flat, path, node.locate_key("type"))
     workload, shape = _READERS[syntax](execution), SHAPES[syntax]
-    # The executor gets unknown members too, as in the original.
+    # Those unknown members that are no error stay, so that a stored text still gives the workload that runs.
     if unknown := field_nodes.keys() - shape.known - shape.older.keys() - shape.quiet.keys():
         workload = Workload.from_params(
             workload.document() | {key: tree_to_json(field_nodes[key]) for key in unknown}

@@ -172,10 +172,6 @@ class LocalFiles:
                     content = {FILE: file} if self.detect_kind(file) == FILE else None
                 elif (variable := definition.read_text("environment")) in environ:
                     content = {"content": environ[variable]}
-                if content is None:
-                    section.record_difference(
-                        name, f"{name[:60]}: its content cannot be read here", "write `file: NAME`"
-                    )
                 definition.report_unread_fields(known_fields=compose_fields.FILE)
                 self.shared[kind, name] = content
 
@@ -191,6 +187,13 @@ class LocalFiles:
                 place = posixpath.join(folder, reference.read_text("target") or name)
                 if (kind, name) not in self.shared:
                     self.notes.record_error(path, row.mark, f"there is no {name[:60]!r} in `{kind}`")
+                elif self.shared[kind, name] is None:
+                    hint = (
+                        "put its `file` beside the compose file and deploy that folder, or set its variable"
+                    )
+                    self.notes.record_error(
+                        path, row.mark, f"the content of {name[:60]} cannot be read", hint
+                    )
                 files = self._build_file_entries(self.shared.get((kind, name)) or {}, place, reference)
                 entries += map(_mark_confidential, files) if kind == "secrets" else files
                 reference.report_unread_fields()

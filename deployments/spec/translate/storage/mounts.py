@@ -114,10 +114,6 @@ class VolumeSources:
                 # Releases up to 0.2 did not read `external: {name: ..}`, and made a volume of the project.
                 self.formerly.setdefault(self.declared[name], []).append(before)
             self.external.append(self.declared[name])
-            definition.record_difference(
-                "external",
-                "what an external volume holds; on a machine it begins empty in the owner's folder",
-            )
         driver = definition.read_text("driver")
         if driver and driver != "local":
             self._record_foreign_storage(name, definition, "driver", f"the driver {driver[:40]}")
