@@ -31,7 +31,10 @@ OUTCOME_HELP = f"How the deployment has ended: {', '.join(Outcome)}; left out un
 PULL_HELP = "Ask the registries for the images that the tags name now, and run those."
 AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."
 AFTER_HELP = "It holds no capacity until these have ended, and then waits in the queue."
-MACHINES_HELP = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
+MACHINES_HELP = (
+    "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`. With `any`, secrets, "
+    "registry logins and files still go only to accepted sites, and to those that the request names."
+)
 UPLOAD_HELP = "For a compose file: the id of the upload with its project folder."
 ON_HELP = "Run only on this machine or site: a name from the list of machines, a peer id or a DID."
 RESET_HELP = (

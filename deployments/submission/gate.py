@@ -22,11 +22,10 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.bids.services.rounds import select_sites_for_bids
+from deployments.placement.bids.services.rounds import list_known_sites, select_sites_for_bids
 from deployments.placement.consent.rules import AllowedSites, Machines, RemoteOffer, build_consent_refusal
 from deployments.placement.consent.selectors import (
     is_confined_to_site,
-    list_accepted_sites,
     list_won_remote_offers,
     require_allowed_sites,
     resolve_allowed_sites,
@@ -56,12 +55,13 @@ from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.storage.dataset.selectors import require_mountable_datasets
+from deployments.storage.secret.services import add_registry_logins
 from deployments.storage.volume.homes import build_ensemble_bid_request
 from deployments.submission.submitted_file import SubmittedFile
 from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import NOBODY_AHEAD
-from node.models import Node, Peer
+from node.models import Node
 from node.peers.services.host import is_p2p_host_up
 
 
@@ -116,7 +116,8 @@ class AdmissionRequest:
 
     def load_allowed_sites(self) -> AllowedSites:
         """Return the sites on which the ensemble may be placed now."""
-        return resolve_allowed_sites(self.owner, self.machines, self.team_id, self.ensemble)
+        deployment_id = self.deployment.pk if self.deployment else ""
+        return resolve_allowed_sites(self.owner, self.machines, self.team_id, self.ensemble, deployment_id)
 
     def is_local_only(self) -> bool:
         """Return whether the workload has no allocation on another site, and cannot be placed on one."""
@@ -150,10 +151,11 @@ def require_site_consent(request: AdmissionRequest, *, queue: bool) -> None:
     The engine never uses such sites. Without this check the deployment would fail without asking the owner for
     consent.
     """
-    if request.machines is not Machines.ACCEPTED:
+    if request.machines is Machines.OWN or not (sites := list_known_sites()):
         return
-    unaccepted_sites = Peer.objects.exclude(did__in=list_accepted_sites(request.owner))
-    if not unaccepted_sites.exists():
+    request = replace(request, ensemble=add_registry_logins(request.owner, request.ensemble))
+    allowed = request.load_allowed_sites()
+    if allowed.own_only or all(allowed.allows(site.did) for site in sites):
         return
     # Try the local nodes first, because that plan does not wait for other sites.
     if request.plan_placement(own_site=True, queue=queue).placeable:
@@ -165,7 +167,10 @@ def require_site_consent(request: AdmissionRequest, *, queue: bool) -> None:
 
 def require_move_consent(request: AdmissionRequest, origins: Mapping[str, Node], target: Node | None) -> None:
     """Raise Refusal if a move away from `origins` would need a site that the workload may not use yet."""
-    allowed = request.load_allowed_sites()
+    # The request's ensemble is already pinned to the target, which must not count as its owner's acceptance.
+    assert request.deployment is not None
+    stored = load_version_ensemble(request.deployment.version_id)
+    allowed = replace(request, ensemble=stored).load_allowed_sites()
     excluded_peers = list(request.ensemble.exclude_peers)
     if target:
         if allowed.allows(target.site):

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from allauth.mfa.models import Authenticator
@@ -21,21 +23,28 @@ from django.utils import timezone
 from capabilities.people.models import RoleHolding
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
+from deployments.lifecycle.version.pending_work import list_pending_work
 from deployments.lifecycle.version.selectors import find_readable_ensemble
-from deployments.models import Allocation, Deployment, Job, Secret, Sharing, Transfer, WebAddress
+from deployments.models import Allocation, Deployment, Job, Schedule, Secret, Sharing, Transfer, WebAddress
+from deployments.placement.bids.services.rounds import REQUEST
+from deployments.placement.consent.rules import Machines
+from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
+from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.storage.image.rules import OWN
 from deployments.storage.image.selectors import list_instance_images
 from deployments.storage.secret.rules.masking import can_mask
-from deployments.storage.secret.services import unseal_stored_secret
+from deployments.storage.secret.services import add_registry_logins, unseal_stored_secret
+from deployments.storage.volume.external import list_missing_external_volumes
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
 from node.allowance.rules import PUBLIC_PORTS, build_image_allowance, has_allowance
 from node.image.rules import resolve_image_ids
 from node.models import Allowance, Image, LoggerSettings, Node, Peer, SiteSettings, Volume
+from node.peers.selectors.agreements import list_sites_allowing
 from node.peers.services.network import has_libp2p_only_peer
 
 # The site cannot tell that somebody has taken a step, so it names the steps for a while.
@@ -140,12 +149,46 @@ def _list_orphaned_tokens(upgraded_at: datetime) -> Iterable[str]:
     return map(str, orphans.select_related("user"))
 
 
+def _list_work_without_acceptance(_: datetime) -> Iterable[str]:
+    """Return the work that has a start ahead, and may no longer use one of the sites that lend to this one."""
+    lenders = list_sites_allowing(REQUEST, time.time_ns())
+    for work in list_pending_work() if lenders else ():
+        row = work.by
+        if row.machines == Machines.ANY:
+            ensemble = add_registry_logins(row.owner, work.ensemble)
+            allowed = resolve_allowed_sites(row.owner, Machines.ANY, row.team_id, ensemble)
+            if not allowed.own_only and not all(map(allowed.allows, lenders)):
+                yield f"{work} of {row.owner}"
+
+
+def _list_work_with_unknown_keys(upgraded_at: datetime) -> Iterable[str]:
+    """Return the deployments and schedules whose text would be refused if somebody submitted it again."""
+    deployments = (
+        _filter_older_deployments(upgraded_at).filter(series="").values_list("name", "version__source")
+    )
+    schedules = Schedule.objects.values_list("name", "source")
+    for name, source in chain(deployments.iterator(), schedules.iterator()):
+        if parse_ensemble(source).errors and not parse_ensemble(source, stored=True).errors:
+            yield name
+
+
+def _list_work_without_external_volumes(_: datetime) -> Iterable[str]:
+    return (
+        str(work)
+        for work in list_pending_work()
+        if list_missing_external_volumes(work.by.owner, work.ensemble)
+    )
+
+
 SIGNS: Final[Mapping[str, Sign]] = {
     "passkeys": lambda at: Authenticator.objects.filter(type="webauthn", created_at__lt=at).exists(),
     "guest_ports": _list_guests_with_open_ports,
     "guest_images": _list_unoffered_guest_images,
     "short_secrets": _list_short_secrets,
     "orphaned_tokens": _list_orphaned_tokens,
+    "unaccepted_sites": _list_work_without_acceptance,
+    "unknown_keys": _list_work_with_unknown_keys,
+    "missing_external_volumes": _list_work_without_external_volumes,
     "operators": lambda _: RoleHolding.objects.filter(role__name="operator").exists(),
     "moved_volumes": lambda at: Transfer.objects.filter(
         update__isnull=False, state="done", created_at__lt=at

@@ -146,6 +146,7 @@ def _start_machines(state: BedState, report: Callable[[str], None], *, offered: 
             report(f"joining them to the shared pool of {first.name}; gossip introduces them to each other")
             list(pool.map(lambda machine: peers.join(first, machine, is_shared=True), others))
             peers.wait_for_discovery(plan.sites)
+            list(pool.map(peers.accept_all_sites, plan.sites))
         else:
             report("joining them to each other")
             # An old site's `join` is refused. If it invites, the agreement stands, and works after its upgrade.

@@ -71,6 +71,12 @@ def wait_for_discovery(sites: tuple[MachineLayout, ...]) -> None:
         time.sleep(POLL_S)
 
 
+def accept_all_sites(site: MachineLayout) -> None:
+    """Accept the other members of the shared pool for the site's administrator, who has joined only one of them."""
+    for did in _list_reachable_peers(site):
+        _connect(site).call("/dms/node/deployment/consent/accept", {"Site": did})
+
+
 def _list_reachable_peers(site: MachineLayout) -> list[str]:
     peers = _connect(site).call("/dms/node/peers/list", {})["Peers"]
     return [peer["did"] for peer in peers if peer["reach"] == "reachable" and peer["rtt_ms"] is not None]

@@ -62,6 +62,6 @@ services:
     volumes: ["objects:/data"]
 
 volumes:
-  models: {external: true, x-dms: {shared: true}}
+  models: {x-dms: {shared: true}}
   rows:
   objects:

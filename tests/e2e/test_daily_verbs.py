@@ -84,6 +84,7 @@ def project(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Project:
     made.folder.mkdir()
     (made.folder / "compose.yaml").write_text(COMPOSE)
     site.cli("secrets", "set", "DAILY_KEY", stdin="sesame-opens-it")
+    site.cli("volumes", "create", "daily-theirs")
     made.dms("deploy", "--wait")
     return made
 

@@ -97,8 +97,10 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     submitted = build_one_off_submission(
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )
-    machines = request.machines or inherit_machine_choice(deployment)
     to_run = pin_dataset_versions(call.invoker, submitted.parsed.require_ensemble(), submitted.name_owners)
+    machines = inherit_machine_choice(deployment, to_run)
+    if request.machines and (request.machines, machines) != (Machines.ANY, Machines.ACCEPTED):
+        machines = request.machines
     work = gate.AdmissionRequest(owner=call.invoker, node=call.node, ensemble=to_run, machines=machines)
     gate.require_owner_approval(work, agreed=request.agreed, queue=request.queue)
     project = deployment.name if deployment else derive_deployment_name(ensemble)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.operations.run.rules import (
     OneOffCommand,
@@ -15,13 +16,14 @@ from deployments.operations.run.rules import (
     get_one_off_service,
 )
 from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import resolve_deployment_sites
+from deployments.placement.consent.selectors import list_named_sites, resolve_deployment_sites
 from deployments.remote.services.parts import build_address_environment
 from deployments.rules.references import NameOwners
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.spec.ensemble.parts import add_default_environment
+from deployments.spec.ensemble.private_data import has_private_data
 from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
 from deployments.storage.volume.services import adopt_existing_volumes
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
@@ -62,11 +64,17 @@ def build_one_off_submission(
     )
 
 
-def inherit_machine_choice(deployment: Deployment | None) -> Machines:
+def inherit_machine_choice(deployment: Deployment | None, command: Ensemble) -> Machines:
     """Return the choice of a deployment for a command with its secrets. The command does not belong to its team."""
     if deployment is None:
         return Machines.ANY
-    return Machines.OWN if resolve_deployment_sites(deployment).own_only else Machines(deployment.machines)
+    parent = load_version_ensemble(deployment.version_id)
+    if resolve_deployment_sites(deployment, parent).own_only:
+        return Machines.OWN
+    # The site has pinned the command to the deployment's machine, so its `peer` is no acceptance by the owner.
+    if has_private_data(command) and not list_named_sites(command) <= list_named_sites(parent):
+        return Machines.ACCEPTED
+    return Machines(deployment.machines)
 
 
 def _choose_peer(ensemble: Ensemble, spec: AllocationSpec, rows: list[Allocation]) -> str:

@@ -76,7 +76,10 @@ def build_run_submission(schedule: Schedule, *, dependencies: bool = True) -> Ru
     else:  # it follows the deployment's version, and so what the names mean there
         submitted = replace(submitted, name_owners=name_owners | submitted.name_owners)
     return RunSubmission(
-        submitted, machines if machines is Machines.OWN or parent is None else inherit_machine_choice(parent)
+        submitted,
+        machines
+        if machines is Machines.OWN or parent is None
+        else inherit_machine_choice(parent, submitted.parsed.require_ensemble()),
     )
 
 

@@ -110,7 +110,7 @@ def _submit_shell(shell: JobShell, job: Allocation, now: datetime) -> None:
             ensemble=replace(submitted, name_owners=NameOwners.parse(parent.name_owners)),
             now=now,
             name=rules.format_shell_name(parent.name),
-            machines=inherit_machine_choice(parent),
+            machines=inherit_machine_choice(parent, submitted.parsed.require_ensemble()),
         )
         if job.checkpoint:
             deployment.first_checkpoints = {job.name: job.checkpoint}
@@ -134,7 +134,7 @@ def _choose_ensemble(job: Allocation) -> Ensemble:
         owner=parent.owner,
         node=parent.orchestrator,
         ensemble=ensemble,
-        machines=inherit_machine_choice(parent),
+        machines=inherit_machine_choice(parent, ensemble),
     )
     if job.parsed_spec.resources.gpus:
         placement = work.plan_placement()

@@ -63,7 +63,7 @@ def consent_get(call: Call, request: Empty) -> ConsentResponse:
     ),
 )
 def consent_accept(call: Call, request: AcceptSiteRequest) -> ConsentResponse:
-    """Accept a site for the work that you start from pages. Its owner can read the files and secrets of that work."""
+    """Accept a site for your work. Its owner can read the files and secrets of that work."""
     set_site_acceptance(call.invoker, request.site, accepted=request.accept)
     return _build_consent_response(call.invoker)
 

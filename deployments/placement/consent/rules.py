@@ -20,7 +20,11 @@ OWN_ONLY_MESSAGE: Final = "it may use only the machines of this site"
 
 
 class Machines(StrEnum):
-    """The choice of one deployment. `ACCEPTED`: this site's machines, and those of sites that its owner accepts."""
+    """The choice of one deployment.
+
+    `ACCEPTED`: this site's machines, and those of sites that its owner accepts.
+    `ANY`: also the sites that its ensemble names, and all others if it has no secrets, registry logins or files.
+    """
 
     ANY = "any"
     ACCEPTED = "accepted"
@@ -28,7 +32,7 @@ class Machines(StrEnum):
 
     @classmethod
     def from_request(cls, requested: Machines | None, source: str) -> Machines:
-        """Return the choice of a request. A page can ask its person, and a program cannot."""
+        """Return the choice of a request. A page can ask its person about any work, and a program cannot."""
         return requested or (cls.ACCEPTED if source in ("web", "admin") else cls.ANY)
 
 

@@ -23,47 +23,84 @@ from deployments.placement.consent.rules import (
     build_consent_refusal,
 )
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.private_data import has_private_data
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.storage.dataset.selectors import find_site_only_dataset
 from node.capability.rules.money import parse_money_or_none
-from node.models import Node
+from node.models import Node, Volume
+from node.peers.selectors.machines import MachineNames, is_peer_id
 from node.peers.selectors.names import SiteNames
 
 OFFERS_READ = 200
 
 
 def resolve_allowed_sites(
-    owner: Identity, machines: Machines, team_id: int | None = None, ensemble: Ensemble | None = None
+    owner: Identity,
+    machines: Machines,
+    team_id: int | None = None,
+    ensemble: Ensemble | None = None,
+    deployment_id: str = "",
 ) -> AllowedSites:
-    """Return where a deployment of this owner may be placed. The strictest choice counts."""
-    person = str(owner)
+    """Return where work of this owner may be placed. The strictest choice counts.
+
+    `deployment_id` is that of the work, once it is stored.
+    """
+    if reason := _explain_own_only(owner, machines, team_id, ensemble):
+        return AllowedSites(str(owner), reason)
+    if machines is Machines.ACCEPTED or ensemble is None:
+        return AllowedSites(str(owner), accepted=frozenset(list_accepted_sites(owner)))
+    if has_private_data(ensemble):
+        sites = set[str]()
+    elif not (sites := _list_sites_with_volumes(owner, deployment_id)):
+        return AllowedSites(str(owner))
+    return AllowedSites(
+        str(owner), accepted=frozenset((*sites, *list_accepted_sites(owner), *list_named_sites(ensemble)))
+    )
+
+
+def _list_sites_with_volumes(owner: Identity, deployment_id: str) -> set[str]:
+    """Return the sites with the volumes that a deployment's images declare, which a move takes along."""
+    if not deployment_id:
+        return set()
+    return set(
+        Volume.objects.filter(owner=owner, deployment_key=deployment_id).values_list("node__site", flat=True)
+    )
+
+
+def list_named_sites(ensemble: Ensemble) -> set[str]:
+    """Return the sites that an ensemble names in `site` or in a `peer`, as `--on` does."""
+    names = MachineNames()
+    places = (
+        names.find_place(peer) for peer in {node.peer for node in ensemble.nodes.values()} if is_peer_id(peer)
+    )
+    return {ensemble.site, *(place.site for place in places if place)} - {""}
+
+
+def _explain_own_only(
+    owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble | None
+) -> str:
+    """Return why the work may use no other site, whatever is accepted; empty if it may."""
     if machines is Machines.OWN:
-        return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as was chosen for it")
+        return f"{OWN_ONLY_MESSAGE}, as was chosen for it"
     if ensemble is not None and (dataset := find_site_only_dataset(owner, ensemble)):
-        return AllowedSites(
-            person, f"{OWN_ONLY_MESSAGE}, because the dataset {dataset} must not go to lent machines"
-        )
+        return f"{OWN_ONLY_MESSAGE}, because the dataset {dataset} must not go to lent machines"
     teams = [*list_team_ids(owner), *([team_id] if team_id else [])]
     rules = OwnMachinesRule.objects.filter(Q(identity=owner) | Q(team__in=teams))
     for rule in rules.select_related("team__organisation").order_by("pk"):
         if rule.team is None:
-            return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as {person} has chosen")
+            return f"{OWN_ONLY_MESSAGE}, as {owner} has chosen"
         if rule.team_id == team_id:
-            return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen")
+            return f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen"
         if ensemble is not None and _uses_secrets(owner, ensemble, rule.team):
-            return AllowedSites(
-                person, f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen, whose secret it uses"
-            )
-    return AllowedSites(
-        person, accepted=None if machines is Machines.ANY else frozenset(list_accepted_sites(owner))
-    )
+            return f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen, whose secret it uses"
+    return ""
 
 
 def is_confined_to_site(owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble) -> bool:
     """Say whether a choice of people or the ensemble itself keeps all of it on this site. A standby ignores `peer`."""
     own = set(Node.objects.values_list("peer_id", flat=True))
     tied = (node.restores or (node.peer in own and not node.redundancy) for node in ensemble.nodes.values())
-    return all(tied) or bool(resolve_allowed_sites(owner, machines, team_id, ensemble).own_only)
+    return all(tied) or bool(_explain_own_only(owner, machines, team_id, ensemble))
 
 
 def _uses_secrets(owner: Identity, ensemble: Ensemble, team: Team) -> bool:
@@ -78,7 +115,7 @@ def resolve_deployment_sites(deployment: Deployment, ensemble: Ensemble | None =
     """Return where a deployment may be placed now, with its wanted version or with this ensemble."""
     ensemble = ensemble or load_version_ensemble(deployment.version_id)
     return resolve_allowed_sites(
-        deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble
+        deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble, deployment.pk
     )
 
 

@@ -29,13 +29,19 @@ def set_site_acceptance(person: Identity, key: str, *, accepted: bool) -> None:
     with transaction.atomic():
         if not accepted:
             AcceptedSite.objects.filter(identity=person, site=did).delete()
-        elif AcceptedSite.objects.get_or_create(identity=person, site=did)[1]:
-            _wake_queued_deployments(person)
+        else:
+            accept_site(person=person, site_did=did)
+
+
+def accept_site(*, person: Identity, site_did: str, **_: object) -> None:
+    """Let a person's work run on a site. This also receives the signal `agreement_made`."""
+    if AcceptedSite.objects.get_or_create(identity=person, site=site_did)[1]:
+        _wake_queued_deployments(person)
 
 
 def _wake_queued_deployments(person: Identity) -> None:
     """Let the person's queued deployments ask for bids now: accepting a site ends their pause."""
-    queued = Deployment.objects.filter(build_queued_filter(), owner=person, machines=Machines.ACCEPTED)
+    queued = Deployment.objects.filter(build_queued_filter(), owner=person).exclude(machines=Machines.OWN)
     for key in queued.values_list("pk", flat=True):
         enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
 

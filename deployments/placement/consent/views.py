@@ -66,7 +66,7 @@ def _apply_posted_choice(request: HttpRequest) -> str:
     form = request.POST
     if "withdraw" in form:
         invoke_as_user(request, f"{CONSENT}/accept", {"Site": form["withdraw"], "Accept": False})
-        return "Pages ask you again before work goes to that site. What runs there keeps running."
+        return "Your secrets and files go to that site only if you name it. What runs there keeps running."
     if "only" not in form:
         accept_posted_sites(request)
         return "Your work may run there now." if "accept" in form else "Nothing has changed."

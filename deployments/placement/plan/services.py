@@ -76,6 +76,7 @@ from deployments.spec.formats import answers
 from deployments.statements.groups import format_group_names
 from deployments.storage.dataset.selectors import DatasetLocality, pin_dataset_versions
 from deployments.storage.recovery.notices import list_recovery_warnings
+from deployments.storage.secret.services import add_registry_logins
 from deployments.storage.volume.homes import build_deployment_bid_request
 from deployments.storage.volume.services import adopt_existing_volumes
 from deployments.submission.submitted_file import SubmittedFile, apply_runtime_quota, parse_submitted_file
@@ -391,7 +392,11 @@ def plan_placement(
     requested = build_deployment_bid_request(deployment, config)
     alone = own_site or not Peer.objects.exists()
     allowed = (
-        AllowedSites() if alone else resolve_allowed_sites(owner, machines, team.pk if team else None, config)
+        AllowedSites()
+        if alone
+        else resolve_allowed_sites(
+            owner, machines, team.pk if team else None, add_registry_logins(owner, config)
+        )
     )
     bids, lines = collect_preview_bids(
         requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=allowed.own_only, send=send

@@ -37,13 +37,18 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
 
 @cli_command(
     "accept-site",
-    help="Let a site run the work that you start from pages. Its owner can read the files and secrets of that work.",
+    help="Let a site run your work. Its owner can read the files and secrets of that work. Without SITE, list the "
+    "sites that you have accepted.",
 )
-@click.argument("site")
+@click.argument("site", required=False)
 @click.option("--off", is_flag=True, help="Withdraw your acceptance. Work that runs there keeps running.")
-def accept_site(session: Session, site: str, off: bool) -> None:
-    response = session.call("/dms/node/deployment/consent/accept", {"Site": site, "Accept": not off})
-    done = f"{site} is {'no longer ' if off else ''}accepted"
+def accept_site(session: Session, site: str | None, off: bool) -> None:
+    """Invoke /dms/node/deployment/consent/accept or /dms/node/deployment/consent/get."""
+    if off and site is None:
+        raise click.UsageError("--off needs a site")
+    path, request = ("get", {}) if site is None else ("accept", {"Site": site, "Accept": not off})
+    response = session.call(f"/dms/node/deployment/consent/{path}", request)
+    done = f"{site} is {'no longer ' if off else ''}accepted" if site else ""
     session.show(response, lambda out: _print_consent(out, response, done))
 
 
@@ -54,7 +59,9 @@ def _print_consent(out: Output, response: answers.ConsentResponse, done: str) ->
         out.print_line("your work stays on the machines of this site")
     else:
         names = ", ".join(site["Name"] for site in response["Accepted"])
-        out.print_line("your commands and programs may use the machines of other owners")
-        out.print_line(f"pages ask you first, except for {names}" if names else "pages ask you first")
+        out.print_line(f"accepted sites: {names or 'none'}")
+        out.print_line(
+            "other sites get your secrets, registry logins and files only if you name them, as with --on"
+        )
     for team in response["Teams"]:
         out.print_line(f"the work of the team {team} stays on the machines of this site")

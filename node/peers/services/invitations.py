@@ -72,6 +72,7 @@ from node.peers.services.sending import (
     require_supported_release,
     send_with_retries,
 )
+from node.peers.signals import agreement_made
 from node.statements.sites import (
     AgreementEnded,
     InvitationWithdrawn,
@@ -229,6 +230,7 @@ def join_peer_site(call: Call, text: str) -> JoinResult:
             store_peer_endpoint(peer, link.endpoint)
             # The hello has little time, so it must not begin with an address that has just failed.
             record_peer_seen(peer, address=used_address)
+        agreement_made.send(sender=None, person=call.invoker, site_did=peer.did)
         record_node_event(call.node, "peer", JoinedSite(str(peer)), actor=call.invoker.did, peer=peer.did)
         if membership is not None:
             pools.accept_own_membership(membership)
@@ -336,6 +338,8 @@ def accept_joining_site(
         else:
             issued_token, _ = _ensure_delegation(record.did, row.offers, row.member_until)
             Invitation.objects.filter(pk=row.pk).update(granted=issued_token.document())
+            # Only now, so that a site cannot undo a withdrawn acceptance by using its link again.
+            agreement_made.send(sender=None, person=row.created_by, site_did=record.did)
         clear_agreement_end(record.did)
         _store_anchor(Anchor.Kind.REQUIRE, issued_token)
         _store_anchor(Anchor.Kind.PROVIDE, received_token)

@@ -205,7 +205,8 @@ def list_local_nodes() -> list[Node]:
 
 
 @read_once
-def _list_peers() -> list[Peer]:
+def list_known_sites() -> list[Peer]:
+    """Return the other sites that this one knows."""
     return list(Peer.objects.order_by("pk"))
 
 
@@ -220,7 +221,7 @@ def select_sites_for_bids(
     `without` names sites to leave out, each with the reason. Sites that the request itself excludes get a reason
     only with `report_excluded`.
     """
-    if not (peers := _list_peers()):
+    if not (peers := list_known_sites()):
         return [], {}
     now_ns = time.time_ns()
     allowed = list_sites_allowing(REQUEST, now_ns)

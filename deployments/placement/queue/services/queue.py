@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
+from django.db.models import Exists, OuterRef, QuerySet, Subquery
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -21,7 +21,6 @@ from deployments.models import AcceptedSite, BidRequest, Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services import bidding
 from deployments.placement.bids.services.rounds import has_recent_broken_bid, select_sites_for_bids
-from deployments.placement.consent.rules import Machines
 from deployments.placement.queue.rules.fairness import ARRIVAL
 from deployments.placement.queue.services.fairness import DEMAND, build_group_key, compute_queue_order
 from deployments.placement.queue.services.turns import BEHIND, SHORTAGES, QueueSnapshot
@@ -164,16 +163,12 @@ def _list_backoff_requests() -> QuerySet[BidRequest]:
     accepted = AcceptedSite.objects.filter(
         identity=OuterRef("deployment__owner"), created_at__gt=OuterRef("created_at")
     )
-    ended = Q(Exists(accepted), deployment__machines=Machines.ACCEPTED)
-    return BidRequest.objects.exclude(ended).order_by("-created_at")
+    return BidRequest.objects.exclude(Exists(accepted)).order_by("-created_at")
 
 
 def is_backoff_cancelled(deployment: Deployment) -> bool:
     """Return whether the owner of a deployment has ended its pause by accepting a site."""
-    return (
-        deployment.machines == Machines.ACCEPTED
-        and not _list_backoff_requests().filter(deployment=deployment).exists()
-    )
+    return not _list_backoff_requests().filter(deployment=deployment).exists()
 
 
 def compute_rebid_delay_s(waited: timedelta) -> float:

@@ -162,7 +162,8 @@ class LocalFiles:
                 definition = section.read_section(name)
                 if definition is None:
                     continue
-                content = {"content": text} if (text := definition.read_text("content")) else None
+                has_content = definition.take("content") is not None
+                content = {"content": definition.read_text("content")} if has_content else None
                 external = kind == "secrets" and definition.read_flag("external")
                 secret_name = definition.read_text("name") or name
                 if external and SECRET.fullmatch(secret_name):

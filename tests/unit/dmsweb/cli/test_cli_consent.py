@@ -42,7 +42,7 @@ def test_own_machines_sets_and_shows_the_choice_of_a_person(dms, people):
     dms.person = "bob"
     assert dms("own-machines on") == dms("own-machines") == "your work stays on the machines of this site\n"
     assert OwnMachinesRule.objects.get().identity == people.identity("bob")
-    assert "may use the machines of other owners" in dms("own-machines off")
+    assert "accepted sites" in dms("own-machines off")
     assert not OwnMachinesRule.objects.exists()
 
 
@@ -61,7 +61,10 @@ def test_accept_site_adds_and_removes_an_accepted_site_by_name(dms):
     did = Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello").did
     dms.person = "bob"
     assert "knows no site 'physics'" in dms("accept-site physics", 1)
-    assert "except for physics-lab" in dms("accept-site physics-lab")
+    assert "accepted sites: none" in dms("accept-site")
+    assert "physics-lab is accepted" in dms("accept-site physics-lab")
+    assert "accepted sites: physics-lab" in dms("accept-site")
+    assert "--off needs a site" in dms("accept-site --off", 2)
     assert AcceptedSite.objects.get().site == did
     assert "physics-lab is no longer accepted" in dms("accept-site physics-lab --off")
     assert "has not accepted" in dms("accept-site physics-lab --off", 1)

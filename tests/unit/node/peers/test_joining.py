@@ -15,6 +15,7 @@ from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
+from deployments.models import AcceptedSite
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import assign_role, save_role
 from node.actors import invocation
@@ -72,6 +73,16 @@ def test_guest_joins_once_and_gets_the_offered_capabilities(here):
     assert Peer.objects.count() == TokenRow.objects.filter(subject=guest.did).count() == 1
     assert get_problem_code(accept_invitation(here, link, FakeSite())) == "invitation_used"
     assert Invitation.objects.get().state == "used"
+
+
+def test_inviter_accepts_the_guest_and_the_link_does_not_undo_a_withdrawal(here):
+    guest, link = FakeSite(), create_invitation(here)
+    accept_invitation(here, link, guest)
+    accepted = AcceptedSite.objects.get()
+    assert (accepted.identity, accepted.site) == (here.root, guest.did)
+    accepted.delete()
+    accept_invitation(here, link, guest)
+    assert not AcceptedSite.objects.exists()
 
 
 def test_stored_invitation_and_audit_entry_hold_no_secret(here):
@@ -195,6 +206,7 @@ def test_joining_stores_all_anchors_on_the_joining_site(here, there):
     assert anchors("require") == [(own, there.did)]
     assert set(anchors("provide")) == {(there.did, own)}
     assert Peer.objects.get().via == "joined"
+    assert list(AcceptedSite.objects.values_list("identity", "site")) == [(here.root.pk, there.did)]
     assert TokenRow.objects.filter(subject=there.did).count() == 1
     # It counts there as well as here: what is sent now rests on what was given.
     message = there.seen[-1]

@@ -1,26 +1,35 @@
-"""Work that a person starts from a page reaches only the owners whom that person has accepted."""
+"""Secrets and files, and all work from a page, reach only the owners whom that person has accepted."""
 
 from __future__ import annotations
 
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.apps import apps
+from django.db import connection
+from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.models import Bid, BidRequest, Deployment, OwnMachinesRule
+from deployments.models import AcceptedSite, Bid, BidRequest, Deployment, OwnMachinesRule
 from deployments.placement.bids.services import rounds
 from deployments.placement.consent.rules import OWN_ONLY_MESSAGE, Machines
 from deployments.placement.consent.selectors import (
     list_sites_awaiting_consent,
     list_unaccepted_bidders,
     resolve_allowed_sites,
+    resolve_deployment_sites,
 )
 from deployments.placement.queue.services import queue
 from deployments.rules import states
+from deployments.spec.ensemble.private_data import has_private_data
+from deployments.storage.secret.rules.registries import format_login_secret_name
+from dmsweb.setup.upgraded import SIGNS
 from node.actors.invocation import invoke
-from node.models import Peer
+from node.models import Peer, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
     FakeProvider,
@@ -90,7 +99,7 @@ def test_dashboard_asks_for_consent_once_when_only_another_owners_machine_fits(
     assert placed(ask(here, "new", Ensemble=tree())["EnsembleID"]).status == states.RUNNING
 
 
-def test_api_client_that_sets_no_machine_scope_needs_no_consent(here: LocalSite, there: FakeProvider) -> None:
+def test_program_needs_no_consent_for_work_without_private_data(here: LocalSite, there: FakeProvider) -> None:
     deployment = placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     assert deployment.allocations.get().node.site == there.other.did
 
@@ -245,3 +254,117 @@ def test_restart_on_a_site_is_refused_after_consent_is_withdrawn(
     with pytest.raises(Refusal, match="only the machines of this site"):
         ask(here, "start", ID=deployment.pk)
     assert again(deployment).status == states.COMPLETED
+
+
+def docker_tree(
+    kind: str = "service", *, node: dict[str, str] | None = None, **execution: object
+) -> dict[str, Any]:
+    document = tree(**node or {})
+    execution = {"type": "docker", "image": "registry.example/app:1", **execution}
+    document["allocations"]["one"] |= {"type": kind, "executor": "docker", "execution": execution}
+    return document
+
+
+def private_tree(kind: str = "service", **node: str) -> dict[str, Any]:
+    return docker_tree(kind, node=node, environment=["DB_PASSWORD=made-up"])
+
+
+@pytest.mark.parametrize(
+    ("execution", "is_private"),
+    [
+        ({"environment": ["EPOCHS=3", "API_KEY="]}, False),
+        (
+            {"files": [{"path": "/a", "url": "https://example.org/a", "checksum": f"sha256:{'0' * 64}"}]},
+            False,
+        ),
+        ({"environment": ["A=${secret:a}"]}, True),
+        ({"environment": ["hf_token=1"]}, True),
+        ({"environment": ["DB=postgres://me:word@db/shop"]}, True),
+        ({"registry_login": {"username": "me", "password": "word"}}, True),
+        ({"files": [{"path": "/a", "content": "mine"}]}, True),
+        ({"files": [{"path": "/a", "bundle": "0" * 64}]}, True),
+        ({"unnamed_volumes": ["/data"]}, True),
+    ],
+)
+def test_secrets_logins_and_files_are_private_data(execution: dict[str, object], is_private: bool) -> None:
+    assert has_private_data(factories.parse_or_refuse(docker_tree(**execution))[0]) == is_private
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [("new", {}), ("array/new", {"Indices": "1-2"}), ("schedule/set", {"When": "0 3 * * *"})],
+)
+def test_program_is_refused_with_the_command_that_accepts_the_site(
+    here: LocalSite, there: FakeProvider, path: str, fields: dict[str, str]
+) -> None:
+    with pytest.raises(Refusal) as refused:
+        ask(here, path, "rest", Ensemble=private_tree("task"), Machines="any", **fields)
+    assert refused.value.members == {"consent": question(there)}
+    assert f"costs accept-site {there.other.did}" in refused.value.hint
+    ask(here, "consent/accept", Site=there.other.did)
+    assert ask(here, path, "rest", Ensemble=private_tree("task"), **fields)
+
+
+def test_login_that_the_site_adds_needs_consent(here: LocalSite, there: FakeProvider) -> None:
+    ask(here, "secret/set", Name=format_login_secret_name("registry.example"), Secret="me:made-up-word")
+    with pytest.raises(Refusal, match="has not accepted"):
+        ask(here, "new", "rest", Ensemble=docker_tree())
+
+
+def test_private_work_waits_for_the_acceptance_of_its_own_owner(here: LocalSite, there: FakeProvider) -> None:
+    AcceptedSite.objects.create(identity=factories.make_owner(), site=there.other.did)
+    deployment = placed(factories.submit_ensemble(here.node, here.root, private_tree(), queue=True).pk)
+    assert "has not accepted that site" in deployment.reason
+    assert "commit" not in there.told
+    assert len(list(SIGNS["unaccepted_sites"](timezone.now()))) == 1
+    ask(here, "consent/accept", Site=there.other.did)
+    assert not list(SIGNS["unaccepted_sites"](timezone.now()))
+    assert placed(deployment.pk).allocations.get().node.site == there.other.did
+
+
+@pytest.mark.parametrize("by", ["On", "peer", "site"])
+def test_naming_a_site_accepts_it_for_that_work_only(here: LocalSite, there: FakeProvider, by: str) -> None:
+    request = {
+        "On": {"Ensemble": private_tree(), "On": Peer.objects.get().name},
+        "peer": {"Ensemble": private_tree(peer=there.peer_id)},
+        "site": {"Ensemble": private_tree() | {"site": there.other.did}},
+    }[by]
+    assert placed(ask(here, "new", "rest", **request)["EnsembleID"]).status == states.RUNNING
+    with pytest.raises(Refusal, match="has not accepted"):
+        ask(here, "new", "rest", Ensemble=private_tree(), Name="next")
+
+
+def test_private_data_does_not_follow_work_to_an_unaccepted_site(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    deployment = placed(ask(here, "new", "rest", Ensemble=docker_tree())["EnsembleID"])
+    there.told.clear()
+    with pytest.raises(Refusal, match="has not accepted"):
+        ask(here, "run", "rest", ID=deployment.pk, Service="one", Environment=["TOKEN=1"], Machines="any")
+    ask(here, "update", "rest", EnsembleID=deployment.pk, Ensemble=private_tree())
+    for _ in range(3):
+        placed(deployment.pk)
+    assert "has not accepted that site" in deployment.updates.get().reason
+    assert "commit" not in there.told
+
+
+@pytest.mark.parametrize("named", [True, False])
+def test_volume_of_an_image_moves_only_to_an_accepted_site(
+    here: LocalSite, there: FakeProvider, named: bool
+) -> None:
+    deployment = running_here(here, "rest")
+    assert resolve_deployment_sites(deployment).allows(there.other.did)
+    Volume.objects.create(
+        node=here.node, owner=here.root, folder="own", name="data", deployment_key=deployment.pk
+    )
+    with pytest.raises(Refusal, match="has not accepted"):
+        ask(here, "move", "rest", ID=deployment.pk, To=there.peer_id if named else "")
+
+
+def test_upgrade_accepts_the_sites_where_a_persons_work_has_run(here: LocalSite, there: FakeProvider) -> None:
+    placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
+    Volume.objects.create(node=here.node, owner=factories.make_owner(), folder="own", name="data")
+    migration = import_module("deployments.migrations.0085_accept_used_sites")
+    for _ in range(2):
+        migration.accept_used_sites(apps, SimpleNamespace(connection=connection))
+    assert list(AcceptedSite.objects.values_list("identity", "site")) == [(here.root.pk, there.other.did)]

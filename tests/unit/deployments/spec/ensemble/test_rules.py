@@ -346,8 +346,44 @@ def test_null_executor_needs_no_quotes():
     assert (spec.executor, spec.workload.type, spec.workload.document()) == ("null", "null", {"x": 1})
 
 
-def test_unknown_execution_members_are_passed_through_with_a_warning():
-    parsed = parse_ensemble(json.dumps(changed(f"{X}/args", ["x"])))
+@pytest.mark.parametrize(
+    ("path", "nearest"),
+    [
+        (f"{X}/command", "cmd"),
+        ("allocations/a/result", "results"),
+        ("allocations/a/resources/gpuz", "gpus"),
+        ("nodes/n/peers", "peer"),
+        ("max_runtme", "max_runtime"),
+    ],
+)
+def test_unknown_key_is_refused_with_the_nearest_known_one(path: str, nearest: str) -> None:
+    (error,) = parse_ensemble(json.dumps(changed(path, ["x"]))).errors
+    assert error.path == path.replace("/", ".")
+    assert nearest in error.hint
+
+
+def test_unknown_key_is_refused_after_many_warnings() -> None:
+    document = changed("max_runtme", "1h")
+    document["nodes"]["n"] |= {"peers": "x", "allocations": [f"a{number}" for number in range(210)]}
+    older = BASE["allocations"]["a"] | {"volume": {"type": "local", "source": "v", "mountpoint": "/v"}}
+    document["allocations"] = dict.fromkeys(document["nodes"]["n"]["allocations"], older)
+    assert {"max_runtme", "nodes.n.peers"} <= {path for path, _ in errors_of(document)}
+
+
+def test_key_beside_its_older_form_is_refused() -> None:
+    document = changed("allocations/a/dns_name", "new")
+    document["allocations"]["a"]["dnsname"] = "old"
+    assert [path for path, _ in errors_of(document)] == ["allocations.a.dnsname"]
+
+
+@pytest.mark.parametrize("line", ["x-notes: mine", "image: &image alpine", "common: {sizes: [&small 1]}"])
+def test_root_key_may_be_an_extension_or_define_an_anchor(line: str) -> None:
+    members = "".join(f"{key}: {json.dumps(value)}\n" for key, value in BASE.items())
+    assert not parse_ensemble(f"{line}\n{members}").errors
+
+
+def test_stored_text_keeps_its_unknown_execution_members() -> None:
+    parsed = parse_ensemble(json.dumps(changed(f"{X}/args", ["x"])), stored=True)
     assert parsed.require_ensemble().allocations["a"].workload.document()["args"] == ["x"]
     (warning,) = parsed.warnings
     assert "`cmd`" in warning.hint

@@ -226,7 +226,7 @@ def test_template_cannot_read_the_environment_or_choose_its_project(monkeypatch,
     (tmp_path / "env").write_text("B=hidden")
     web = {
         "environment": ["OF_THE_SITE", "A=$OF_THE_SITE"],
-        "env_file": str(tmp_path / "env"),
+        "env_file": [{"path": str(tmp_path / "env"), "required": False}],
         "volumes": ["data:/d"],
     }
     text = text_of(compose("name: thesis", web=web))

@@ -17,6 +17,7 @@ CASES = ROOT / "tests" / "e2e" / "judge" / "cases"
 @pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
 def test_comparison_cases_are_parsed_as_docker_compose_parses_them(case: str, tmp_path: Path) -> None:
     folder = shutil.copytree(CASES / case, tmp_path / case, symlinks=True)
+    (folder / "token").touch()  # a secret's file, which `before.sh` makes as root
     files = [file for name in ("compose.yaml", "compose.override.yaml") if (file := folder / name).exists()]
     outcome = compared(files, printed(str(require("compose_5")), files))
     assert outcome.verdict == Verdict.SAME, "\n".join(outcome.reasons)

@@ -227,7 +227,10 @@ def test_each_compose_field_is_translated_or_reported(folder: Path, general: str
     least, members = MAPS[general]
     least = BESIDE.get(f"{general}.{name}", least)
     without, done = (translated(folder, general, least | more) for more in ({}, {name: members[name]}))
-    assert not without.errors
+    assert all("cannot be read" in error.message for error in without.errors)
+    if f"{general}.{name}" in {"configs.*.name", "configs.*.external.name"}:
+        assert done.errors  # a site stores no configs, so an external one is always missing
+        return
     assert not done.errors
     notes = [{(note.path, note.message) for note in one.not_carried} for one in (without, done)]
     covered = any(

@@ -118,7 +118,7 @@ def test_commands_and_environment_variables_are_translated() -> None:
 entrypoint: ["/bin/sh", "-c"]
 working_dir: /srv
 user: "1000"
-env_file: [web.env, missing.env]
+env_file: [web.env, {path: missing.env, required: false}]
 environment:
   - A=${X:-one}
   - B
@@ -142,9 +142,28 @@ environment:
         "discovery.type=one",
     ]
     said = [problem.message for problem in done.not_carried]
-    assert any("missing.env" in text for text in said)
     assert any(text.startswith("C takes") for text in said)
     assert any("bad name" in text for text in said)
+
+
+@pytest.mark.parametrize(
+    ("member", "root"),
+    [
+        ("env_file: gone", ""),
+        ("label_file: gone", ""),
+        ("secrets: [gone]", "secrets: {gone: {file: ./key}}"),
+        ("configs: [gone]", "configs: {gone: {environment: UNSET}}"),
+        ("secrets: [gone]", ""),
+    ],
+)
+def test_service_with_a_missing_input_is_refused(member: str, root: str) -> None:
+    (error,) = translate_compose(f"services: {{web: {{image: a, {member}}}}}\n{root}").errors
+    assert "gone" in error.message
+
+
+def test_missing_input_that_no_active_service_uses_is_no_error() -> None:
+    services = "{web: {image: a}, debug: {image: a, profiles: [p], env_file: gone}}"
+    assert not translate_compose(f"services: {services}\nsecrets: {{gone: {{file: ./key}}}}").errors
 
 
 def test_escaped_shell_variables_are_not_interpolated() -> None:
