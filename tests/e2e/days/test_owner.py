@@ -72,6 +72,10 @@ def test_owner_pools_a_machine_sees_its_work_and_pauses_lending(sites: tuple[Sit
         expect(page.locator("#lending-head .page-title")).to_contain_text("Lending")
         expect(page.locator("#lent-work")).to_contain_text("Nothing runs here for other sites")
 
+        # The invitation has accepted the other site. Without that, the form asks.
+        places = admin.open("/account/machines/")
+        places.get_by_role("button", name="Take back").click()
+        expect(places.locator("#accepted")).to_contain_text("None yet")
         form = admin.open("/deployments/new/?mode=text")
         form.fill("#source", json.dumps(SERVICE))
         question = form.locator("[data-consent]")
