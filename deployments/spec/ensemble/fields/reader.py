@@ -31,8 +31,8 @@ class MapShape:
     """The members that a map may have.
 
     `older` maps a former name to the current one, with a warning; `quiet` maps an equally good name without one.
-    `hints` has hints for unknown names. These are errors, except the `tolerated` ones, which the original has. A
-    warning says that such a member is `unknown`.
+    `hints` has hints for unknown names. These are errors, except the `tolerated` ones. A warning says that such a
+    member is `unknown`.
     """
 
     what: str

@@ -76,7 +76,8 @@ SHAPES: Final = {
         _list_syntax_fields(name),
         hints=_UNKNOWN_FIELD_HINTS,
         unknown="passed to the executor unchecked",
-        tolerated={"network"},
+        # A field of another executor is no misspelling, and the executor decides what it can do with it.
+        tolerated={"network", *Workload.get_declared_fields()},
     )
     for name in ("docker", "containerd", "process")
 } | {
