@@ -364,7 +364,7 @@ def test_volume_of_an_image_moves_only_to_an_accepted_site(
 def test_upgrade_accepts_the_sites_where_a_persons_work_has_run(here: LocalSite, there: FakeProvider) -> None:
     placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     Volume.objects.create(node=here.node, owner=factories.make_owner(), folder="own", name="data")
-    migration = import_module("deployments.migrations.0085_accept_used_sites")
+    migration = import_module("deployments.migrations.0086_accept_used_sites")
     for _ in range(2):
         migration.accept_used_sites(apps, SimpleNamespace(connection=connection))
     assert list(AcceptedSite.objects.values_list("identity", "site")) == [(here.root.pk, there.other.did)]

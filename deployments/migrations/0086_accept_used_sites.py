@@ -22,6 +22,6 @@ def accept_used_sites(apps: Any, schema_editor: Any) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deployments", "0084_results_retention")]
+    dependencies = [("deployments", "0085_credentials_made_with")]
 
     operations = [migrations.RunPython(accept_used_sites, migrations.RunPython.noop)]
