@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import httpx
 import pytest
 
+from tests.support.live.forwarding import forward_port
 from tests.support.multisite.deployments import WEB, deploy, get_peer_id, shut_down, write_ensemble
 from tests.support.namespaces import Namespace
 from tests.support.services import wait_for
@@ -112,6 +114,10 @@ def test_port_of_a_guest_is_closed_to_the_lan_and_open_to_its_deployment(bed: Be
         ports = {port["Service"]: port for port in host.json("lending")["Ports"]}
         assert {service: port["Open"] for service, port in ports.items()} == {"web": False, "": True}
         assert not reaches(guest, key, f"{host.address}:{ports['web']['Port']}", "db")
+        token = guest.json("deployments", "service-token", "new", key, "web", "80")["Token"]
+        assert httpx.get(guest.url, headers={"X-DMS-Token": token}, trust_env=False, timeout=60).is_success
+        with forward_port(guest, key, "web", "0:80") as (port, _):
+            assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).is_success
         assert "machines allow public_ports" in guest.cli("get", "events", key, "-o", "wide").stdout
         shut_down(guest, key)
     finally:
