@@ -159,7 +159,7 @@ def test_messages_of_websockets_pass_unchanged(service: Service) -> None:
 
 def test_browser_sends_no_cookie_of_the_dashboard_to_a_public_port(site: Site, window: Visitor) -> None:
     port = find_free_port()
-    with build_web_image() as image:
+    with build_web_image(tag="dms-test/echo:1") as image:
         site.cli("run", "--detach", "--name", "echo", "--cpu", "0.5", "-p", f"127.0.0.1:{port}:{PORT}", image)
         try:
             wait_for(lambda: _answers(port), what="the service's answer")
