@@ -61,7 +61,7 @@ def filter_by_owned_name(
 
 
 def require_owner_in_name(identity: Identity, key: str, owner: Identity | None, name: str) -> None:
-    """Raise Refusal if `key` is the bare name of somebody else's object, which the identity is about to delete.
+    """Raise Refusal if `key` is the bare name of somebody else's object, which is to be deleted or replaced.
 
     Otherwise a repeated `delete` would go on to the object of a colleague, once the caller's own is gone.
     """
@@ -70,7 +70,7 @@ def require_owner_in_name(identity: Identity, key: str, owner: Identity | None, 
             "owner_needed",
             f"you have nothing called {name}; this one belongs to {owner}",
             status=409,
-            hint=f"to delete theirs, write {format_qualified_name(owner, name)}",
+            hint=f"if you mean theirs, write {format_qualified_name(owner, name)}",
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import is_root
@@ -38,6 +39,8 @@ def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
             f"{row.name} belongs to {row.owner}: only they or an administrator may replace a volume of theirs"
         )
         raise Refusal("not_authorized", text, status=403, hint="copy it under a name that is free")
+    if request.replace and not (request.id or request.owner):
+        require_owner_in_name(call.invoker, request.name, row.owner, row.name)
     target = resolve_any_site_node(request.to) if request.to else row.node
     return build_copy_item(start_transfer(row, target, replace=request.replace, name=request.new_name or ""))
 

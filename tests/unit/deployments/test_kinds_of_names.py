@@ -136,8 +136,15 @@ def test_bare_name_deletes_nothing_of_another_person(scene, kind, path, field):
     add(scene, scene.alice)
     with pytest.raises(Refusal) as caught:
         invoke(identity=scene.root, path=path, payload={field: NAME}, source="cli")
-    assert caught.value.hint == f"to delete theirs, write alice/{NAME}"
+    assert caught.value.hint == f"if you mean theirs, write alice/{NAME}"
     assert find(scene.root, NAME).owner == scene.alice
+
+
+def test_bare_name_replaces_no_volume_of_another_person(scene):
+    add_volume(scene, scene.alice)
+    payload = {"Name": NAME, "As": "other", "Replace": True}
+    with pytest.raises(Refusal, match="this one belongs to alice"):
+        invoke(identity=scene.root, path="/dms/node/volume/copy", payload=payload, source="cli")
 
 
 def test_own_schedule_without_a_run_does_not_mean_somebody_elses_work(scene):
