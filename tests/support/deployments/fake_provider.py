@@ -18,7 +18,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
 from deployments.engine import sweeps
 from deployments.engine.advance import deployment_advance
-from deployments.models import BidRequest, Deployment, Part
+from deployments.models import AcceptedSite, BidRequest, Deployment, Part
 from deployments.placement.bids.rules.signed import BidTerms, sign_bid
 from deployments.placement.bids.services import rounds
 from deployments.remote.messages import JobState
@@ -229,6 +229,8 @@ def submit_deployment(here: LocalSite, **root: Any) -> Deployment:
         "allocations": {"one": factories.make_allocation("service")},
         "nodes": {"n": {"allocations": ["one"], **root.pop("spec", {})}},
     } | root
+    for site in Peer.objects.all():  # as if the root had joined them
+        AcceptedSite.objects.get_or_create(identity=here.root, site=site.did)
     deployment = factories.submit_ensemble(here.node, here.root, tree)
     deployment_advance(deployment.pk)
     return deployment
