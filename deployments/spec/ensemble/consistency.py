@@ -50,7 +50,8 @@ def check_consistency(ensemble: Ensemble, top: FieldReader) -> None:
     report, locator = top.report, SourceLocator(Mapping(top.items, top.mark, top.node.marks))
     _check_unique_names(ensemble, report, locator)
     node_by_allocation = _map_allocations_to_nodes(ensemble, report, locator)
-    if ensemble.nodes and not top.context.canonical:  # a version of an earlier release may have one
+    # A version of an earlier release may have an allocation on no node.
+    if ensemble.nodes and not (top.context.canonical or top.context.stored):
         _check_all_placed(ensemble, node_by_allocation, report, locator)
     for name, node in ensemble.nodes.items():
         _check_ports(ensemble, name, node, report, locator)

@@ -501,3 +501,7 @@ def test_container_accepts_variable_names_that_a_shell_would_reject(executor, na
     tree = factories.make_ensemble({"web": factories.make_allocation(executor=executor, execution=execution)})
     errors = parse_ensemble_document(tree).errors
     assert [error.path for error in errors] == ([] if valid else ["allocations.web.execution.environment[0]"])
+
+
+def test_stored_text_may_have_an_allocation_on_no_node() -> None:
+    assert not parse_ensemble(json.dumps(changed("allocations/b", SECOND)), stored=True).errors
