@@ -308,7 +308,7 @@ class VolumeAdmin(ReadOnlyAdmin):
     list_select_related = ["node", "owner"]
     search_fields = ["name", "owner__name"]
     actions = ["delete_volumes"]
-    action_warnings = {"delete_volumes": "This cannot be undone."}
+    action_warnings = {"delete_volumes": "This cannot be undone. Stopped deployments lose their data, too."}
 
     def describe_row(self, row: Volume) -> str:
         """Name the volume with its owner and node."""
@@ -322,7 +322,7 @@ class VolumeAdmin(ReadOnlyAdmin):
     def delete_volumes(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Delete the chosen volumes. Those that an allocation mounts stay."""
         for row in rows:
-            payload = {"Name": row.name, "ID": row.pk}
+            payload = {"Name": row.name, "ID": row.pk, "Force": True}
             invoke_and_report(request, DELETE_VOLUME, payload, f"Volume {row.name}", "is deleted")
 
 

@@ -141,7 +141,7 @@ class PublicationEnded(Statement):
 
 @statement("command_executed")
 class CommandExecuted(Statement):
-    """Somebody runs a command in a service. The values of its variables are masked."""
+    """Somebody runs a program in a service. Its arguments are left out, because watchers read the timeline."""
 
     service: str
     command: str

@@ -222,7 +222,7 @@ def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict
     assert ended["request"]["BytesOut"] == len("noted\n")
     assert "exit code 6 after" in ended["reason"]
     events = site.json("show", "in-process")["events"]
-    assert any(event["text"].startswith("exec by admin in one: sh -c") for event in events)
+    assert any(event["text"] == "exec by admin in one: sh" for event in events)
 
 
 def test_no_exec_process_survives_a_killed_web_process(site: Site, places: dict[str, str]) -> None:

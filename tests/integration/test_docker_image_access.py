@@ -6,6 +6,7 @@ import time
 import uuid
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +16,7 @@ from docker import DockerClient
 from docker.errors import APIError, NotFound
 from docker.utils import parse_repository_tag
 
+from deployments.storage.image.rules import PinnedImage
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import (
     Registry,
@@ -280,6 +282,9 @@ def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
         params = {"image": thesis, "cmd": ["sh", "-c", "echo $WORK"]}
         assert rig.run(params=params, allowances=frozenset({allowance}), **GUEST)[1] == "thesis\n"
     assert refusal(rig, thesis, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+    again = replace(rig.request(params={"image": thesis}, **GUEST), image=PinnedImage(image_id))
+    with pytest.raises(ExecutorError, match="has not offered it"):
+        rig.docker.prepare(again)
 
 
 @pytest.mark.parametrize("text", ["FROM {}\n", f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])

@@ -12,7 +12,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import records
-from workers.images.access import ImageAccessStore
+from workers.images.access import ImageAccessStore, ImageDenial, find_image_denial
 from workers.images.base import REPOSITORY
 from workers.images.building.build import ImageBuilder
 from workers.images.building.log import BuildLog
@@ -73,10 +73,10 @@ class ImageSupplier:
     def _find_pinned_image(self, request: ExecutionRequest) -> Image | None:
         """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
         platform = choose_image_platform(self._engine, request.workload)
-        if request.image.image_id and (
-            image := find_engine_image(self._engine, request.image.image_id, platform)
-        ):
-            records.record_use(self._private.get_folder(request.image.image_id))
+        image_id = request.image.image_id
+        image = find_engine_image(self._engine, image_id, platform) if image_id else None
+        if image and not self._lacks_offer(image, request):
+            records.record_use(self._private.get_folder(image_id))
             return image
         for source in request.image.sources:
             policy = NEVER if request.workload.pull_policy == NEVER else ""
@@ -93,6 +93,13 @@ class ImageSupplier:
                 ):
                     raise
         return None
+
+    def _lacks_offer(self, image: Image, request: ExecutionRequest) -> bool:
+        """Say whether a guest needs an offer for an image. That of an earlier start may have been withdrawn."""
+        return (
+            request.of_other_site
+            and find_image_denial(self._engine, image, request, self._private) is ImageDenial.NOT_OFFERED
+        )
 
     def obtain(self, request: ExecutionRequest) -> None:
         """Get an image that the engine misses although it was provided."""

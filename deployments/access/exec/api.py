@@ -8,6 +8,7 @@ from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
 from capabilities.caller import get_caller_identity
+from deployments.access.sharing.values import may_read_values
 from deployments.models import ExecSession
 from deployments.selectors import exec_sessions_visible_to
 from node.machine.api import AllocationId
@@ -20,7 +21,16 @@ class ExecSessionSerializer(serializers.ModelSerializer[ExecSession]):
     allocation_id = AllocationId(allow_null=True, help_text="Null for work on the files of a volume.")
     volume = serializers.CharField(read_only=True, allow_null=True, help_text="The name of the volume.")
 
-    shapes: ClassVar = {"command": list[str]}
+    command = serializers.SerializerMethodField(
+        help_text="The program and its arguments. Somebody who may only watch gets only the program."
+    )
+
+    def get_command(self, row: ExecSession) -> list[str]:
+        """Return as much of the command as the caller may read."""
+        caller, words = get_caller_identity(self.context["request"]), list(row.command)
+        if row.owner_id == caller.pk or row.allocation is None:
+            return words
+        return words if may_read_values(caller, row.allocation.deployment) else words[:1]
 
     class Meta:
         model = ExecSession
@@ -56,4 +66,6 @@ class ExecSessionViewSet(viewsets.ReadOnlyModelViewSet[ExecSession]):
     ordering: ClassVar = ["-created_at", "-pk"]
 
     def get_queryset(self) -> QuerySet[ExecSession]:
-        return exec_sessions_visible_to(get_caller_identity(self.request))
+        return exec_sessions_visible_to(get_caller_identity(self.request)).select_related(
+            "allocation__deployment"
+        )

@@ -106,8 +106,8 @@ def _build_session_event(command: ExecCommand, owner: Identity, allocation: Allo
     if command.files:
         path = format_command_line(command.argv[:1])
         return FilesChanged(allocation.name, command.files, path, actor=str(owner))
-    command_line = format_command_line(mask_env_values(command.argv))
-    return CommandExecuted(allocation.name, command_line, actor=str(owner))
+    program = format_command_line(command.argv[:1])
+    return CommandExecuted(allocation.name, program, actor=str(owner))
 
 
 def _require_session_capacity(owner: Identity, allocation: Allocation | None, now: datetime) -> None:

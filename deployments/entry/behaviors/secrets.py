@@ -21,11 +21,16 @@ from deployments.needs.secret_users import (
     filter_visible_consumers,
     list_secret_consumers,
 )
+from deployments.placement.consent.selectors import resolve_deployment_sites
 from deployments.rules import states
 from deployments.rules.references import NameOwners
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.spec.ensemble.secrets import list_allocation_secrets
-from deployments.storage.secret.issued_values import issue_instance_secrets, refresh_instance_secrets
+from deployments.storage.secret.issued_values import (
+    issue_instance_secrets,
+    refresh_instance_secrets,
+    reissue_instance_secrets,
+)
 from deployments.storage.secret.messages import (
     AllocationSecretsRequest,
     AllocationSecretsResponse,
@@ -233,7 +238,8 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     instance = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
     if instance is None or not part.exists() or instance.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
-    values = issue_instance_secrets(instance)
+    is_accepted = resolve_deployment_sites(instance.deployment).allows(call.invoker.did)
+    values = issue_instance_secrets(instance) if is_accepted else reissue_instance_secrets(instance)
     record_secrets_for_masking(instance, values)
     sealed = seal_secret_values(values, decode_did_key(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

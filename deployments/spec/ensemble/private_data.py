@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 
-# A compose file's `.env` and `env_file` arrive as plain variables, so their passwords are known only by their looks.
+# Passwords from a compose file's `.env` arrive as plain variables and arguments, and are known only by their looks.
 _CREDENTIAL_NAME: Final = re.compile("pass|pwd|secret|token|key|credential|auth", re.IGNORECASE)
+# An option or an assignment, such as `--requirepass x` or `PGPASSWORD=x`.
+_CREDENTIAL_ARGUMENT: Final = re.compile(
+    rf"(?<![\w-])(?=[\w-]*?(?:{_CREDENTIAL_NAME.pattern}))(?:-[\w-]+[= ]|[\w-]+=)\S", re.IGNORECASE
+)
 _URL_WITH_LOGIN: Final = re.compile(r"://[^\s/@]+@")
 
 
@@ -25,7 +30,15 @@ def _has_credentials(spec: AllocationSpec) -> bool:
         or workload.registry_login
         or spec.keys
         or any(map(_is_credential_variable, workload.environment))
+        or any(_URL_WITH_LOGIN.search(file.url) for file in workload.files)
+        or _is_credential_command((*(workload.entrypoint or ()), *workload.cmd))
+        or (spec.healthcheck and _is_credential_command(spec.healthcheck.exec))
     )
+
+
+def _is_credential_command(words: Iterable[str]) -> bool:
+    command = " ".join(words)
+    return bool(_CREDENTIAL_ARGUMENT.search(command) or _URL_WITH_LOGIN.search(command))
 
 
 def _is_credential_variable(entry: str) -> bool:

@@ -8,6 +8,7 @@ from django.db.models import F
 
 from capabilities.key import custody
 from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, AllocationSecrets, Update
 from deployments.rules.references import NameOwners
@@ -27,6 +28,15 @@ def issue_instance_secrets(instance: Allocation) -> SecretValues:
     return _record_issued(
         instance, _find_pre_update_values(instance, names) or _read_present_values(instance)
     )
+
+
+def reissue_instance_secrets(instance: Allocation) -> SecretValues:
+    """Return the values that an instance already had, for a site that may learn no new ones. Raise Refusal."""
+    values = _find_issued_values(instance.pk, list_allocation_secrets(instance.parsed_spec))
+    if values is None:
+        detail = f"{instance.owner} no longer accepts the site of {instance.node.name} for secrets"
+        raise Refusal("not_authorized", detail, status=403)
+    return values
 
 
 def refresh_instance_secrets(instance: Allocation) -> None:

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 from django.test import Client
 from django.urls import reverse
+from django.utils import timezone
 
 from deployments.access.worker_interfaces import WORKER_INTERFACES
-from deployments.models import Allocation, Deployment, Version
+from deployments.models import Allocation, Deployment, ExecSession, Version
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
@@ -57,6 +58,12 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> ShareScene:
         spec=document["V1"]["allocations"]["hello"]
     )
     Deployment.objects.update(only_tasks=True)
+    ExecSession.objects.create(
+        allocation=things.deployment.allocations.get(),
+        owner=people.identity("bob"),
+        command=["mysql", f"-p{VALUE}"],
+        expires_at=timezone.now(),
+    )
     request = {"Ensemble": source, "Name": "sweep", "Grid": [f"KEY={VALUE}"], "Team": TEAM}
     array = invoke(
         identity=people.identity("bob"), path="/dms/node/deployment/array/new", payload=request, source="rest"
@@ -73,6 +80,7 @@ def list_revealing_requests(things: ShareScene, who: str, *, pages: bool = True)
         *(probe for probe in route_probes(things).values() if probe.method == "GET"),
         Probe("POST", "/api/v1/dms/node/deployment/info/array", {"ID": array}, names=True, json=True),
         Probe("GET", reverse("array", args=[array]), {}, names=True),
+        Probe("GET", "/api/v1/exec-sessions/", {}, names=True),
         Probe("GET", "/deployments/new/", {"again": key}, names=True),
         Probe("GET", f"/admin/deployments/version/{things.deployment.version_id}/change/", {}, names=True),
     ]
@@ -89,6 +97,7 @@ def test_requests_find_the_values_for_their_owner(things: ShareScene) -> None:
         f"/api/v1/deployments/{key}/",
         f"/api/v1/versions/{things.deployment.version_id}/",
         f"/api/v1/arrays/{array}/tasks/",
+        "/api/v1/exec-sessions/",
         reverse("array", args=[array]),
         f"/deployments/{key}/settings/",
         "/deployments/new/",

@@ -189,7 +189,7 @@ async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, ses
         assert ended.request["Command"] == "sh -c 'echo '\"'\"'a\\nb'\"'\"''"
         assert (ended.request["BytesIn"], ended.request["BytesOut"], ended.request["ExitCode"]) == (4, 7, 3)
         event = session.allocation.deployment.events.get(kind="exec")
-        assert event.text.startswith("exec by bob in hello: sh -c ")
+        assert event.text == "exec by bob in hello: sh"
         row = ExecSession.objects.get()
         assert (row.exit_code, row.reason, row.bytes_out) == (3, "", 7)
 

@@ -13,8 +13,19 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
+from capabilities.services import ensure_peer_identity
 from deployments.engine.advance import deployment_advance
-from deployments.models import AcceptedSite, Bid, BidRequest, Deployment, OwnMachinesRule
+from deployments.entry.behaviors.secrets import AllocationSecretsRequest, ensemble_secrets
+from deployments.models import (
+    AcceptedSite,
+    Allocation,
+    AllocationSecrets,
+    Bid,
+    BidRequest,
+    Deployment,
+    OwnMachinesRule,
+    Part,
+)
 from deployments.placement.bids.services import rounds
 from deployments.placement.consent.rules import OWN_ONLY_MESSAGE, Machines
 from deployments.placement.consent.selectors import (
@@ -25,10 +36,13 @@ from deployments.placement.consent.selectors import (
 )
 from deployments.placement.queue.services import queue
 from deployments.rules import states
+from deployments.rules.paths import build_ensemble_path
 from deployments.spec.ensemble.private_data import has_private_data
 from deployments.storage.secret.rules.registries import format_login_secret_name
+from deployments.storage.secret.services import try_unseal_secret_values
 from dmsweb.setup.upgraded import SIGNS
 from node.actors.invocation import invoke
+from node.actors.registry import Call
 from node.models import Peer, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
@@ -277,6 +291,10 @@ def private_tree(kind: str = "service", **node: str) -> dict[str, Any]:
             {"files": [{"path": "/a", "url": "https://example.org/a", "checksum": f"sha256:{'0' * 64}"}]},
             False,
         ),
+        ({"cmd": ["python", "bypass.py", "--epochs", "3"]}, False),
+        ({"cmd": ["redis-server", "--requirepass", "word"]}, True),
+        ({"cmd": ["sh", "-c", "PGPASSWORD=word psql"]}, True),
+        ({"entrypoint": ["psql", "postgres://me:word@db/shop"]}, True),
         ({"environment": ["A=${secret:a}"]}, True),
         ({"environment": ["hf_token=1"]}, True),
         ({"environment": ["DB=postgres://me:word@db/shop"]}, True),
@@ -361,9 +379,36 @@ def test_volume_of_an_image_moves_only_to_an_accepted_site(
         ask(here, "move", "rest", ID=deployment.pk, To=there.peer_id if named else "")
 
 
+def test_site_that_is_no_longer_accepted_gets_no_new_secret_value(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    def set_password(value: str) -> None:
+        ask(here, "secret/set", "rest", Name="db", Secret=value)
+
+    def fetch_password() -> bytes:
+        instance = Allocation.objects.get()
+        path = f"{build_ensemble_path(instance.deployment_id)}/secrets"
+        call = Call(
+            ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path
+        )
+        ensemble_secrets(
+            call, AllocationSecretsRequest(epoch=Part.objects.get().epoch, alloc_name=str(instance))
+        )
+        return try_unseal_secret_values(AllocationSecrets.objects.get().given)["db"].data
+
+    set_password("first value")
+    ask(here, "consent/accept", Site=there.other.did)
+    placed(ask(here, "new", "rest", Ensemble=docker_tree(environment=["A=${secret:db}"]))["EnsembleID"])
+    assert fetch_password() == b"first value"
+    ask(here, "consent/accept", Site=there.other.did, Accept=False)
+    set_password("second value")
+    assert fetch_password() == b"first value"
+
+
 def test_upgrade_accepts_the_sites_where_a_persons_work_has_run(here: LocalSite, there: FakeProvider) -> None:
     placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
     Volume.objects.create(node=here.node, owner=factories.make_owner(), folder="own", name="data")
+    Volume.objects.create(node=Allocation.objects.get().node, owner=None, folder="found", name="data")
     migration = import_module("deployments.migrations.0086_accept_used_sites")
     for _ in range(2):
         migration.accept_used_sites(apps, SimpleNamespace(connection=connection))
