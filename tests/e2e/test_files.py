@@ -180,7 +180,7 @@ def test_browser_lists_uploads_and_deletes_files(
         page.locator("#files-input").set_input_files(tmp_path / "up load")
         expect(question).to_contain_text("up load")
         question.get_by_role("button", name="Cancel").click()
-        assert http.put(files, params={"path": "/up load"}, content=b"third").json()["code"] == "exists"
+        assert http.put(files, params={"path": "/up load"}, content=b"third").status_code == 409
         assert len(http.get(f"{files}content/", params={"path": "/up load"}).content) == 700_000
         page.locator("#files-input").set_input_files(tmp_path / "up load")
         question.get_by_role("button", name="Replace them").click()
@@ -222,5 +222,5 @@ def test_browser_lists_uploads_and_deletes_files(
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_text("made here is deleted.")).to_be_visible()
     expect(page.get_by_role("link", name="made here")).to_have_count(0)
-    assert site.cli("exec", "files", "--", "wc", "-c", "/data/up load").stdout.split()[0] == "700000"
+    assert site.cli("exec", "files", "--", "wc", "-c", "/data/up load").stdout.split()[0] == "5"
     assert (window.violations(), window.overflow()) == ([], 0)
