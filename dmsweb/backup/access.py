@@ -28,6 +28,7 @@ from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from dmsweb.backup.databases import get_database_vendor
 from dmsweb.home import Home
 from node.models import Invitation, Peer
+from node.notice.models import Channel
 
 ALIAS: Final = "replaced"
 # A busy site writes to its audit log while the backup is made.
@@ -82,6 +83,7 @@ def _list_access_kinds(now: datetime) -> list[AccessKind]:
         ),
         AccessKind("service tokens", ServiceToken.objects.filter(unexpired), ("digest",)),
         AccessKind("deploy hooks", Hook.objects.filter(unexpired), ("digest",)),
+        AccessKind("notification channels", Channel.objects.exclude(sealed=None), ("pk",)),
         AccessKind(
             "connected computers",
             SubnetClient.objects.filter(unexpired),

@@ -17,6 +17,7 @@ from capabilities.key import custody
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.selectors import get_site_context
+from capabilities.services import get_api_token_key
 from node.notice.models import Channel
 from node.notice.rules.addresses import parse_channel_address, parse_scheme_list
 from node.notice.rules.kinds import Kind, Way
@@ -101,6 +102,7 @@ def add_notice_channel(
             shown=parsed.shown,
             choices=choices,
             sealed=_seal_target(DeliveryTarget(parsed.text, signing)),
+            made_with=get_api_token_key(person),
         )
     return channel, "".join(signing)
 

@@ -8,6 +8,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
+from capabilities.models import Credential
 from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, NoticeKindInfo, Way, is_kind_enabled
 
 
@@ -77,7 +78,7 @@ class Notice(models.Model):
         return NOTICE_KIND_INFO[Kind(self.kind)]
 
 
-class Channel(Recorded):
+class Channel(Recorded, Credential):
     """A person's notification channel. In-app and mail channels get a row only when a setting or delivery needs it."""
 
     not_recorded = ("sealed", "renewed_at")

@@ -15,6 +15,8 @@ from deployments.operations.hook.services import remove_hook
 from deployments.statements.private_network import DisconnectCause
 from dmsweb.accounts.models import PersonInvitation
 from node.models import Invitation
+from node.notice.channels import remove_notice_channel
+from node.notice.models import Channel
 
 
 def revoke_dependent_credentials(keys: Collection[str], now: datetime) -> list[str]:
@@ -37,6 +39,10 @@ def revoke_dependent_credentials(keys: Collection[str], now: datetime) -> list[s
     for client in SubnetClient.objects.filter(made_with__in=keys):
         ended.append(f"the connection of the computer {client}")
         disconnect_subnet_client(client, DisconnectCause.REVOKED)
+
+    for channel in Channel.objects.filter(made_with__in=keys):
+        ended.append(f"the notification channel {channel}")
+        remove_notice_channel(channel)
 
     delegations = list(Token.objects.filter(made_with__in=keys, revoked_at=None, expires_at__gt=now))
     ended += [f"the delegation {token.pk}" for token in delegations]

@@ -23,6 +23,7 @@ from dmsweb.accounts.token.services import create_api_token
 from dmsweb.backup import access
 from dmsweb.setup.upgraded import SIGNS
 from node.models import Invitation, Node
+from node.notice.models import Channel
 from tests.support.deployments.updates import make_service
 from tests.support.web.published_service import PublishedService
 
@@ -53,6 +54,7 @@ def count_credentials() -> dict[type[Credential], int]:
         Token: Token.objects.filter(parent__isnull=False, revoked_at=None).count(),
         PersonInvitation: PersonInvitation.objects.count(),
         Invitation: Invitation.objects.filter(ended_at=None).count(),
+        Channel: Channel.objects.count(),
     }
 
 
@@ -78,6 +80,7 @@ def tokens(people: Any, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         Subject=people.identity("charlie").did,
         Capabilities=[f"{DEPLOYMENT}/list"],
     )
+    call(third, "/dms/notice/channel/add", Name="ci", SecretURL="https://127.0.0.1:9/hook")
     call(second, "/dms/user/invite", Role="viewer")
     call(first, "/dms/node/peers/invite")
     assert count_credentials() == {model: 1 for model in apps.get_models() if issubclass(model, Credential)}
