@@ -214,7 +214,7 @@ class Credential(models.Model):
         blank=True,
         default="",
         editable=False,
-        help_text="The key of the API token with which this was created, if any. Revoking that token ends it.",
+        help_text="The key of the API token that has created the credential, if any. Both are revoked together.",
     )
 
     class Meta:

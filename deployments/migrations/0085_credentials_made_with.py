@@ -13,21 +13,21 @@ class Migration(migrations.Migration):
         migrations.AddField(
             model_name='hook',
             name='made_with',
-            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token with which this was created, if any. Revoking that token ends it.', max_length=64, verbose_name='created with token'),
+            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token that has created the credential, if any. Both are revoked together.', max_length=64, verbose_name='created with token'),
         ),
         migrations.AddField(
             model_name='servicetoken',
             name='made_with',
-            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token with which this was created, if any. Revoking that token ends it.', max_length=64, verbose_name='created with token'),
+            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token that has created the credential, if any. Both are revoked together.', max_length=64, verbose_name='created with token'),
         ),
         migrations.AddField(
             model_name='subnetclient',
             name='made_with',
-            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token with which this was created, if any. Revoking that token ends it.', max_length=64, verbose_name='created with token'),
+            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token that has created the credential, if any. Both are revoked together.', max_length=64, verbose_name='created with token'),
         ),
         migrations.AddField(
             model_name='webaddress',
             name='made_with',
-            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token with which this was created, if any. Revoking that token ends it.', max_length=64, verbose_name='created with token'),
+            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token that has created the credential, if any. Both are revoked together.', max_length=64, verbose_name='created with token'),
         ),
     ]

@@ -22,70 +22,15 @@ from node.models import Node, Volume
 from node.volume.person_keys import append_person_key
 from tests.support.deployments import factories
 from tests.support.node.messaging import Sender
-from tests.support.web.access_matrix import build_path, list_routes, roll_back_changes
+from tests.support.web.access_matrix import roll_back_changes
 from tests.support.web.share_matrix import NAME, Probe, ShareScene
-from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
+from tests.unit.dmsweb.access import BEHAVIORS, ROUTES, SHARED
+from tests.unit.dmsweb.share_probes import build_behavior_probes, build_route_probes
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "left", "disabled")
-# Members of requests that can name the things of the scene.
-NAMING = {"ID", "EnsembleID", "AllocName", "ExecutionID", "Deployment", "Name"}
 # Each route is tried in each relation, so several of pytest's processes share these requests.
 SHARDS = 4
-
-
-def behavior_probes(things: ShareScene) -> dict[str, Probe]:
-    """Return a request for each behavior that a deployer may invoke, made from the members that it declares."""
-    key, allocation = things.deployment.pk, things.allocation.pk
-    values = {
-        "ID": key,
-        "EnsembleID": key,
-        "Deployment": key,
-        "AllocName": allocation,
-        "ExecutionID": allocation,
-    }
-    values |= {"Name": NAME, "Owner": "bob"}
-    required = {"Epoch": 0, "Port": 1, "Files": "look", "To": "bob", "Ensemble": "x"}
-    required |= {
-        "Service": "hello",
-        "Replicas": {"hello": 2},
-        "Limits": {"RAMBytes": 1 << 30},
-        "Key": "dms_0",
-        "PublicKey": "x",
-        "Client": "x",
-        "Host": "x",
-    }
-    found = {}
-    for entry in REGISTRY:
-        if "d" in BEHAVIORS.get(entry.path, ""):
-            members = {field.alias or name: field for name, field in entry.request.model_fields.items()}
-            body = {name: value for name, value in values.items() if name in members}
-            if "ID" in members and "/volume/" in entry.path:
-                body["ID"] = int(things.scene.keys["volumes"])
-            body |= {
-                name: required[name] for name in required.keys() & members if members[name].is_required()
-            }
-            found[entry.path] = Probe(
-                "POST", f"/api/v1{entry.path}", body, bool(NAMING & body.keys()), json=True
-            )
-    return found
-
-
-def route_probes(things: ShareScene) -> dict[str, Probe]:
-    """Return a request for each route that a deployer may use, or that names the deployment."""
-    found = {}
-    for key, (method, _) in list_routes().items():
-        route = key.removeprefix(f"{method}:")
-        kind = route.removeprefix("api/v1/").split("/")[0]
-        names = "<" in route and kind in ("deployments", "allocations", *things.scene.keys)
-        if names or (
-            method == "GET" and "d" in ROUTES[key] and not route.startswith(("account/2fa", "api/schema"))
-        ):
-            path = build_path(things.scene, route).replace("/alice/", "/bob/")
-            rest = route.startswith("api/") and method != "GET"
-            body = BODIES.get(key, {}) | ({} if rest else {"with": "alice", "to": "bob"})
-            found[key] = Probe(method, path, body, names, json=rest)
-    return found
 
 
 @pytest.fixture
@@ -96,7 +41,7 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> ShareScene:
 
 
 def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(things: ShareScene) -> None:
-    assert against_the_lines(things, behavior_probes(things)) == {}, "say in SHARED who may"
+    assert against_the_lines(things, build_behavior_probes(things)) == {}, "say in SHARED who may"
 
 
 @pytest.mark.long
@@ -104,7 +49,7 @@ def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(thin
 def test_each_relation_can_open_exactly_the_routes_in_the_share_matrix(
     things: ShareScene, shard: int
 ) -> None:
-    probes = dict(sorted(route_probes(things).items())[shard::SHARDS])
+    probes = dict(sorted(build_route_probes(things).items())[shard::SHARDS])
     assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
 
@@ -146,7 +91,7 @@ def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed
         Allocation.objects.update(spec=things.allocation.spec | {"volume": []})
     # The download form offers the secret, whose name would be taken for that of the volume.
     Secret.objects.all().delete()
-    every = behavior_probes(things) | route_probes(things)
+    every = build_behavior_probes(things) | build_route_probes(things)
     probes = {key: probe for key, probe in every.items() if "volume" in key}
     # These forms suggest only named volumes, so they show an unnamed one to nobody.
     hidden = {f"volumes/{form}/": set() for form in ("new", "upload", "download")} if unnamed else {}
@@ -166,7 +111,7 @@ def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things
     spec = placed.allocations.get().spec | {"execution": {"type": "docker", "params": {"image": NAME}}}
     placed.allocations.update(executor="docker", spec=spec)
     things.relate("team-manage")
-    probes = behavior_probes(things) | route_probes(things)
+    probes = build_behavior_probes(things) | build_route_probes(things)
     hidden = re.compile(f"unshared|{placed.pk[:8]}|{waiting.pk[:8]}")
 
     def telling(who: str, keys: Iterable[str]) -> set[str]:

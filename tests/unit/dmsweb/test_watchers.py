@@ -18,7 +18,7 @@ from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.web.share_matrix import TEAM, Probe, ShareScene
-from tests.unit.dmsweb.test_share_matrix import behavior_probes, route_probes
+from tests.unit.dmsweb.share_probes import build_behavior_probes, build_route_probes
 
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 VALUE = "made-up-password"
@@ -76,8 +76,8 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> ShareScene:
 def list_revealing_requests(things: ShareScene, who: str, *, pages: bool = True) -> set[str]:
     array, key = things.scene.array, things.deployment.pk
     probes = [
-        *behavior_probes(things).values(),
-        *(probe for probe in route_probes(things).values() if probe.method == "GET"),
+        *build_behavior_probes(things).values(),
+        *(probe for probe in build_route_probes(things).values() if probe.method == "GET"),
         Probe("POST", "/api/v1/dms/node/deployment/info/array", {"ID": array}, names=True, json=True),
         Probe("GET", reverse("array", args=[array]), {}, names=True),
         Probe("GET", "/api/v1/exec-sessions/", {}, names=True),

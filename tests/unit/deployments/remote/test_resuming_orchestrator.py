@@ -263,6 +263,10 @@ def test_start_resumes_from_results_unless_the_job_has_finished(
     there.status = "Completed"
     report(there, deployment, status=status, reason=cause)
     step_parts(deployment)
+    if not continues:
+        with pytest.raises(Refusal, match="still on their way"):
+            start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume)
+        record_results(deployment.instances.get(), AttemptResults(), "")
     start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume)
     there.status, there.facts = "Provisioning", {"status": "pending", "attempt": 1}
     step_parts(deployment)

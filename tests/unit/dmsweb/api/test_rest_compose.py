@@ -84,10 +84,10 @@ def test_errors_and_differences_name_the_lines_of_the_compose_file(people: Peopl
     bob = ApiClient(people.bob)
     invalid = bob("post", "deployments/", ensemble="services:\n  web: 5")
     assert invalid.json()["detail"].startswith("the compose file is invalid: line 2: services.web")
-    differing = "services:\n  web:\n    image: base\n    restart: maybe"
+    differing = "services:\n  web:\n    image: base\n    external_links: [other]"
     assert bob("post", "deployments/", ensemble=differing, strict=True).status_code == 422
     warnings = bob("post", "deployments/", ensemble=differing).json()["result"]["warnings"]
-    assert ("services.web.restart", 4) in [(warning["path"], warning["line"]) for warning in warnings]
+    assert ("services.web.external_links", 4) in [(warning["path"], warning["line"]) for warning in warnings]
 
 
 @pytest.mark.parametrize("name", ["", "My Shop", "Bücher", "商店"])
