@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
 from deployments.access.worker_interfaces import WORKER_INTERFACES
@@ -143,8 +144,11 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
         raise Refusal(
             "invalid_request", "FileAs: no file is named", hint="name one with File, or leave FileAs out"
         )
+    snapshot = selectors.require_snapshot(call.invoker, request.id)
+    if request.replace:
+        require_owner_in_name(call.invoker, request.name, snapshot.owner, snapshot.name)
     transfer = services.start_volume_restore(
-        selectors.require_snapshot(call.invoker, request.id),
+        snapshot,
         target=resolve_any_site_node(request.to) if request.to else None,
         name=request.new_name or "",
         replace=request.replace,

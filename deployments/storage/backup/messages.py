@@ -100,6 +100,12 @@ class VolumeRestoreRequest(Message):
     """A backup, or one file of it, and where it goes. Default: where its volume is, or was last."""
 
     id: int = Field(alias="Backup", ge=1, lt=2**63, description="The number of the backup.")
+    name: str = Field(
+        "",
+        alias="Name",
+        max_length=400,
+        description="The name by which the backup was found. A bare name replaces only the caller's own data.",
+    )
     to: str = Field("", alias="To", max_length=160, description="A node of any site, or another site.")
     new_name: str | None = Field(
         None, alias="As", pattern=NAME_PATTERN, description="The volume that gets it."

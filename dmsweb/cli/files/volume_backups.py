@@ -169,8 +169,12 @@ def restore(session: Session, name: str, number: int | None, replace: bool, wait
     if reason := chosen.get("Incomplete"):
         session.output.log(f"warning: backup {chosen['ID']} is incomplete: {reason}")
     destination = {key: value for key, value in where.items() if value}
+    # A number names one backup, as an id does. A name alone may have found the backups of somebody else.
+    found_by = {"Name": name} if replace and number is None else {}
     try:
-        volume_copy = session.call(RESTORE, {"Backup": chosen["ID"], "Replace": replace, **destination})
+        volume_copy = session.call(
+            RESTORE, {"Backup": chosen["ID"], "Replace": replace, **found_by, **destination}
+        )
     except Refusal as refusal:
         refusal.hint = OPTION_HINTS.get(refusal.code, refusal.hint)
         raise

@@ -22,6 +22,8 @@ from deployments.storage.image.services import find_disk_image
 from deployments.storage.volume.behaviors import resolve_requested_volume
 from deployments.storage.volume.messages import VolumeInfoRequest
 from dmsweb.cli.common import signing
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.files.volume_backups import restore
 from node.actors.invocation import invoke
 from node.actors.registry import Call
 from node.models import Node, Peer, Snapshot, Volume
@@ -145,6 +147,25 @@ def test_bare_name_replaces_no_volume_of_another_person(scene):
     payload = {"Name": NAME, "As": "other", "Replace": True}
     with pytest.raises(Refusal, match="this one belongs to alice"):
         invoke(identity=scene.root, path="/dms/node/volume/copy", payload=payload, source="cli")
+
+
+@pytest.mark.parametrize(
+    ("words", "is_refused"),
+    [
+        (f"{NAME} --replace", True),
+        (f"{NAME} --replace --file notes", True),
+        (f"alice/{NAME} --replace", False),
+        (f"{NAME} --replace --backup 7", False),
+        (f"{NAME} --as spare", False),
+    ],
+)
+def test_bare_name_restores_over_no_volume_of_another_person(scene, monkeypatch, words, is_refused):
+    monkeypatch.setattr(Session, "call", lambda _, path, payload: scene.ask(path, scene.root, **payload))
+    Snapshot.objects.create(pk=7, restic_id="alice", owner=scene.alice, name=NAME)
+    with pytest.raises(Refusal) as caught:
+        restore.main(words.split(), standalone_mode=False, obj=Session(yes=True))
+    # A restore that is allowed gets as far as the repository, which this site lacks.
+    assert caught.value.code == ("owner_needed" if is_refused else "no_repository")
 
 
 def test_own_schedule_without_a_run_does_not_mean_somebody_elses_work(scene):
