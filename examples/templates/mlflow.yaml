@@ -13,15 +13,17 @@ allocations:
       image: {{ image }}
       # A newer release refuses an older database until that is upgraded.
       # Its background jobs are off unless a variable asks for them, because each kind takes a process.
-      # The site's login protects it, and the site checks the host and the origin of each request.
+      # It has no login of its own, so a page of another origin must not reach it through a forwarded port.
       cmd:
         - sh
         - -c
         - >-
           export MLFLOW_SERVER_ENABLE_JOB_EXECUTION=$(printenv MLFLOW_SERVER_ENABLE_JOB_EXECUTION || echo false);
           if [ -s /data/mlflow.db ]; then mlflow db upgrade sqlite:////data/mlflow.db || exit; fi;
-          exec mlflow server --host 0.0.0.0 --workers 1 --allowed-hosts '*' --cors-allowed-origins '*'
+          exec mlflow server --host 0.0.0.0 --workers 1 --allowed-hosts '*'
+          --cors-allowed-origins "http://*.localhost:*,$0"
           --backend-store-uri sqlite:////data/mlflow.db --artifacts-destination /data/artifacts
+        - {{ web_origins }}
       environment: {{ variables }}
       expose: [5000]
     volume:

@@ -42,6 +42,11 @@ def predict_web_addresses(
     return claims
 
 
+def build_web_origin_pattern() -> str:
+    """Return the pattern of the web addresses that the site gives to services, such as `https://*.apps.example.org`."""
+    return _build_url("*", None)
+
+
 def claim_web_addresses(deployment: Deployment, ensemble: Ensemble) -> None:
     """Give a deployment the addresses in its `metadata`; a new one is private. Raise Refusal if it cannot have one."""
     if not (claims := parse_address_claims(ensemble.metadata)):

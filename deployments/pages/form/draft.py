@@ -15,7 +15,7 @@ from django.http import QueryDict
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.claims import predict_web_addresses
+from deployments.access.open.claims import build_web_origin_pattern, predict_web_addresses
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
 from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
@@ -45,6 +45,8 @@ PREFIX = "field-"
 # `DeploymentDraft.ensemble` adds this to the text of a template.
 SLEEP_LINE = re.compile(rf'^{SLEEP_AFTER}: "?([\w.]+)"?\r?\n', re.MULTILINE)
 FORM, TEXT = "form", "text"
+# The site fills in a field of this name if it is empty.
+WEB_ORIGINS = "web_origins"
 
 
 def load_site_templates() -> dict[str, Template]:
@@ -114,6 +116,8 @@ class DeploymentDraft:
             return replace(rendered, text=line + rendered.text)
         values = rules.derive_name_and_type(self.values) if self.template.name == FIRST else self.values
         values = rules.add_job_defaults(self.template, values)
+        if WEB_ORIGINS in self.template.defaults and not values.get(WEB_ORIGINS, "").strip():
+            values[WEB_ORIGINS] = build_web_origin_pattern()
         if name := rules.get_first_field_name(self.template, Kind.VARIABLES):
             values[name] = rules.append_secret_lines(values[name], self.secrets)
         return RenderedTemplate(render_template(self.template, values))

@@ -173,6 +173,7 @@ class Pages(Use):
 class Experiments(Use):
     template = "mlflow"
     images: ClassVar = {"image": science.MLFLOW}
+    fields: ClassVar = {"web_origins": "http://*.apps.example.org"}
 
     def write(self) -> None:
         with self.http(5000) as server:
@@ -188,6 +189,10 @@ class Experiments(Use):
                 "/get-artifact", params={"run_id": run["info"]["run_id"], "path": "note.txt"}
             )
             assert (run["info"]["run_name"], artifact.text) == (NOTE, NOTE)
+            listing = server.get(
+                "/api/2.0/mlflow-artifacts/artifacts", headers={"Origin": "http://page.example"}
+            )
+            assert "access-control-allow-origin" not in listing.headers
 
 
 class Cluster(Use):

@@ -14,6 +14,7 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Access, Deployment, Secret, WebAddress
+from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.template.compose.renderer import assess_template
 from deployments.spec.template.compose.variables import scan_template_variables
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER, find_template
@@ -284,3 +285,14 @@ def test_chosen_size_survives_an_update() -> None:
     assert "2048MiB" in Deployment.objects.get().source
     assert "2048MiB" in text_for(ada, update=True)
     assert "Memory" in call(ada, "plan/template", 400, Name="notes", Values={"ram": "nan"})["detail"]
+
+
+def test_mlflow_accepts_only_the_origins_of_the_site(settings) -> None:
+    settings.DMS_PUBLIC_URL, settings.DMS_APPS_DOMAIN = "https://dms.example.org", "apps.example.org"
+    ada = person()
+    text = call(ada, "plan/template", Name="mlflow")["Ensemble"]
+    *_, script, origins = parse_ensemble(text).require_ensemble().allocations["main"].workload.cmd
+    assert '--cors-allowed-origins "http://*.localhost:*,$0"' in script
+    assert origins == "https://*.apps.example.org"
+    call(ada, "new", Ensemble=text)
+    assert call(ada, "plan/template", Name="mlflow", Update=True)["Ensemble"] == text
