@@ -28,6 +28,7 @@ from deployments.spec.template.library import (
     search_template_cards,
 )
 from deployments.spec.template.rules import FOLDER, Kind, Template, summarize_template_names
+from deployments.spec.template.unasked_changes import list_unasked_changes
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -111,6 +112,11 @@ class FillResponse(Message):
     differences: list[str] = Field(
         alias="Differences", description="The fields of its compose file that differ here."
     )
+    unasked_changes: list[str] = Field(
+        alias="UnaskedChanges",
+        description="The lines that `Update` removes (-) or adds (+) although no value asks for it: "
+        "manual edits, new defaults, and other changes of a compose template.",
+    )
 
 
 @behavior("/dms/node/deployment/list/templates", request=TemplatesRequest, response=TemplatesResponse)
@@ -148,9 +154,14 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
         peer_ids = (on,) if is_peer_id(on) else MachineNames().require_place(on).peer_ids
         values[machine_field], on = (peer_ids[0], "") if len(peer_ids) == 1 else ("", on)
     draft = DeploymentDraft(call.invoker, template, template.defaults | values)
+    unasked_changes = []
     if request.update:
-        deployed, site = _load_deployed_draft(draft)
+        deployed, site, text = _load_deployed_draft(draft)
         draft = deployed.with_field_values(values)
+        if template.head:  # other templates are updated only if they still yield the deployed text
+            # A new required field has no value before this update.
+            refreshed = draft if deployed.fault else deployed
+            unasked_changes = list_unasked_changes(text, refreshed.ensemble(), draft.ensemble())
         if not on and machine_field not in values:
             on = site
     typed = draft.typed.union(values)
@@ -160,6 +171,7 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
         addresses=list(draft.filled.urls),
         allowances=list(draft.filled.allowances),
         differences=list(draft.filled.differences),
+        unasked_changes=unasked_changes,
     )
 
 
@@ -176,8 +188,8 @@ def _build_folder_value(template: Template, digest: str) -> dict[str, str]:
     return {FOLDER: digest}
 
 
-def _load_deployed_draft(draft: DeploymentDraft) -> tuple[DeploymentDraft, str]:
-    """Return the template with the values of the owner's deployment that has the draft's name, and its `site`."""
+def _load_deployed_draft(draft: DeploymentDraft) -> tuple[DeploymentDraft, str, str]:
+    """Return the template with the values of the owner's deployment of the draft's name, its `site`, and its text."""
     owner, name = draft.owner, draft.values.get("name", "")
     rows = visible_to(owner).filter(owner=owner, name=name, site="")
     if (deployment := rows.order_by("-created_at").first()) is None:
@@ -187,7 +199,7 @@ def _load_deployed_draft(draft: DeploymentDraft) -> tuple[DeploymentDraft, str]:
     if deployed is None or deployed.template.name != draft.template.name:
         message = f"the text of {name} is not one of the template {draft.template.name}"
         raise Refusal("invalid_value", message, status=422, hint=f"{DMS} apply changes any deployment")
-    return deployed.with_field_values({"name": name}), site_line[1] if site_line else ""
+    return deployed.with_field_values({"name": name}), site_line[1] if site_line else "", text
 
 
 def _require_template(name: str) -> Template:

@@ -11,9 +11,10 @@ import click
 from deployments.spec.template.rules import summarize_template_names
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.command_line import invoke_command
+from dmsweb.cli.common.impact import confirm_data_loss
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.output import build_table
-from dmsweb.cli.common.session import Session, cli_command, create_command_group
+from dmsweb.cli.common.session import Session, cli_command, create_command_group, make_yes_option
 from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
 from dmsweb.client import answers
 from dmsweb.client.files.repository import FETCH_S
@@ -77,8 +78,8 @@ def show(session: Session, name: str, search: str, group: str) -> None:
 @click.option(
     "--update",
     is_flag=True,
-    help="Change your deployment of that name, as `apply` does. Values that you gave before stay; in a compose "
-    "template, the other fields take today's defaults.",
+    help="Change your deployment of that name, as `apply` does. Values that you gave before stay. It asks "
+    "before it discards edits, or takes new defaults.",
 )
 @click.option(
     "--sleep-after",
@@ -93,6 +94,7 @@ def show(session: Session, name: str, search: str, group: str) -> None:
 )
 @include_option
 @on_option
+@make_yes_option("Do not ask before an update discards edits or takes new defaults.")
 def deploy(
     session: Session,
     name: str,
@@ -144,6 +146,10 @@ def deploy(
         session.output.log(f"differs: {text}")
     for url in response["Addresses"]:
         session.output.log(f"web address: {url}")
+    if changes := response["UnaskedChanges"]:
+        session.output.log("\n".join(("the template replaces edits or earlier defaults:", *changes)))
+        if "--dry-run" not in read.args:
+            confirm_data_loss(session, "the update changes these lines, although no option asks for it")
     with tempfile.TemporaryDirectory() as scratch:
         (file := Path(scratch, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
         invoke_command("apply" if update else "deploy", ["-f", str(file), *read.args])

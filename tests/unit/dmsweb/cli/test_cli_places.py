@@ -12,12 +12,14 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
+from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.run.start_progress import StartProgress
+from dmsweb.home import Home
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
@@ -116,3 +118,17 @@ def test_error_message_is_printed_unchanged(capsys):
 def test_destination_and_actor_options_accept_a_machine_name(dms, machine):
     assert resolve_destination(Session(), "gpu-pc").did == machine.identity.did
     assert "no machine or site is called 'typo'" in dms("get events --actor typo", 1)
+
+
+def test_template_update_refuses_a_new_default_without_yes(dms, machine, monkeypatch, tmp_path, settings):
+    monkeypatch.setattr(settings, "DMS_HOME", Home(tmp_path))
+    (folder := tmp_path / SITE_TEMPLATES_FOLDER).mkdir()
+    text = "services: {db: {image: mine, environment: ['DATABASE=${DATABASE:-first}']}}"
+    (folder / "shop.yaml").write_text(text)
+    dms("site template deploy shop")
+    (folder / "shop.yaml").write_text(text.replace("first", "second"))
+    refused = dms("site template deploy shop --update", 1)
+    assert "DATABASE=first" in refused and "--yes" in refused
+    assert "DATABASE=first" in Deployment.objects.get().source
+    dms("site template deploy shop --update --yes")
+    assert "DATABASE=second" in Deployment.objects.get().source

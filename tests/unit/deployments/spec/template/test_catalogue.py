@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -176,6 +177,26 @@ def test_entered_value_overrides_the_default_until_it_is_cleared(add) -> None:
     text = text_for(ada, update=True)
     assert "EDITION=first" in text and "GREETING=ahoy" in text
     assert "EDITION=second" in text_for(ada, update=True, EDITION="")
+
+
+def test_update_reports_discarded_edits_and_new_defaults_but_not_given_values(add) -> None:
+    def list_changes(**values: str) -> str:
+        return "\n".join(
+            call(ada, "plan/template", Name="notes", Values=values, Update=True)["UnaskedChanges"]
+        )
+
+    ada = person()
+    text = call(ada, "plan/template", Name="notes", SleepAfter="30m")["Ensemble"]
+    call(ada, "new", Ensemble=text)
+    add({"README": "Apps"})
+    assert list_changes() == list_changes(GREETING="ahoy") == ""
+
+    add({NOTES_FILE: NOTES.replace(":-first", ":-second")})
+    assert re.fullmatch(r"- .*EDITION=first.*\n\+ .*EDITION=second.*", list_changes())
+    assert list_changes(EDITION="first") == ""
+
+    call(ada, "update", ID="notes", Ensemble=text.replace("GREETING=hello", "GREETING=edited"))
+    assert "GREETING=edited" in list_changes(EDITION="first")
 
 
 def test_update_rejects_values_injected_into_the_header_line() -> None:
