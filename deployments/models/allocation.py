@@ -956,6 +956,10 @@ class AllocationTombstone(models.Model):
         max_length=16, help_text="The executor that ran the allocation, such as docker."
     )
     image = models.TextField(blank=True, help_text="The image that the allocation ran.")
+    private_images = models.JSONField(
+        null=True,
+        help_text="The repositories that the allocation used with a registry login. Null if that is not known.",
+    )
     status = OpenChoiceField(
         max_length=10,
         choices=states.build_enum_choices(states.AllocationStatus),

@@ -422,7 +422,7 @@ class TombstoneSerializer(OpenChoicesSerializer[AllocationTombstone]):
 
     class Meta:
         model = AllocationTombstone
-        fields = "__all__"
+        exclude = ("private_images",)
 
 
 class TombstoneViewSet(viewsets.ReadOnlyModelViewSet[AllocationTombstone]):

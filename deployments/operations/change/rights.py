@@ -13,8 +13,8 @@ from functools import cached_property, partial
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import get_scoped_deployment_id
-from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import Deployment
+from deployments.lifecycle.version.selectors import find_readable_ensemble, load_version_ensemble
+from deployments.models import AllocationTombstone, Deployment, Version
 from deployments.operations.change.rules.assets import (
     AssetKind,
     OwnerAsset,
@@ -22,6 +22,8 @@ from deployments.operations.change.rules.assets import (
     is_ambiguous_image,
     is_official_image,
     iter_image_assets,
+    list_private_images,
+    normalize_repository,
 )
 from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
@@ -32,7 +34,7 @@ from deployments.storage.secret.rules.registries import parse_image_registry, pa
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.secret.services import read_build_dockerfile
 from deployments.storage.volume.descriptions import list_existing_volume_names
-from node.models import Volume
+from node.models import Image, Volume
 
 
 def is_guest_author(deployment: Deployment, author: Identity) -> bool:
@@ -162,9 +164,7 @@ class GuestPermissions:
             parse_login_registry(name) for name in load_usable_secrets(self._owner).found
         }:
             return True
-        specs = (spec for ensemble in self._other_ensembles for spec in ensemble.allocations.values())
-        private = (spec for spec in specs if spec.workload.registry_login)
-        return any(image in iter_image_assets(spec, self._dockerfile) for spec in private)
+        return image.name in self._private_images
 
     def _iter_foreign_unnamed_volumes(self, ensemble: Ensemble) -> Iterator[tuple[str, str]]:
         """Yield the unnamed volumes of the owner's other deployments of this name that new allocations would get."""
@@ -181,6 +181,22 @@ class GuestPermissions:
             named = {running.nodes[name].peer for running in self._running if name in running.nodes}
             if node.peer and node.peer not in (*named, homes.get(name, node.peer)):
                 yield f"a move of {format_group_names([name])} to another machine", f"nodes.{name}.peer"
+
+    @cached_property
+    def _private_images(self) -> set[str]:
+        """The repositories that the owner has used with a login, or may have: in any version, also of deleted work."""
+        names: set[str] = set()
+        for key in Version.objects.filter(deployment__owner=self._owner).values_list("pk", flat=True):
+            if ensemble := find_readable_ensemble(key):
+                for spec in ensemble.allocations.values():
+                    names.update(list_private_images(spec, self._dockerfile))
+        tombstones = AllocationTombstone.objects.filter(owner_did=self._owner.did).order_by()
+        for image, private in tombstones.values_list("image", "private_images").distinct():
+            names.update([normalize_repository(image)] if private is None else private)
+        pulled_by_hand = Image.objects.filter(owner=self._owner, brought=True, pulled_for="")
+        for tags in pulled_by_hand.values_list("names", flat=True):
+            names.update(map(normalize_repository, tags))
+        return names
 
     @cached_property
     def _other_ensembles(self) -> list[Ensemble]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 from django.db import transaction
@@ -32,6 +33,7 @@ from deployments.models import (
     Job,
     Part,
 )
+from deployments.operations.change.rules.assets import list_private_images
 from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.remote.services.parts import SETTLED, retire_parts
 from deployments.rules import states
@@ -40,6 +42,7 @@ from deployments.services.sleep import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change
 from deployments.storage.results.release import announce_deletion
 from deployments.storage.results.retention import build_only_copy_filter
+from deployments.storage.secret.services import read_build_dockerfile
 from node.hosts.selectors import get_leader_node
 from node.machine.services.kept_containers import remove_kept_containers
 from node.wake import enqueue_on_commit, format_node_queue
@@ -101,7 +104,7 @@ def _mark_deleted(keys: list[str], actor: str) -> int:
 
 def build_tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
     """Return the tombstone of an allocation, not yet stored."""
-    workload = allocation.workload
+    workload, dockerfile = allocation.workload, partial(read_build_dockerfile, allocation.owner)
     return AllocationTombstone(
         allocation_id=allocation.public_id if allocation.current else allocation.instance_id,
         deployment_id=allocation.deployment_id,
@@ -111,6 +114,9 @@ def build_tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
         node_name=allocation.node.name,
         executor=allocation.executor,
         image=workload.image,
+        private_images=list_private_images(allocation.parsed_spec, dockerfile)
+        if workload.registry_login
+        else [],
         status=allocation.status,
         reason=allocation.reason,
         exit_code=allocation.exit_code,

@@ -92,7 +92,7 @@ def iter_image_assets(spec: AllocationSpec, dockerfile: DockerfileReader) -> Ite
         if _ID.fullmatch(image):
             yield OwnerAsset(AssetKind.IMAGE, image, "id")
         elif _PLAIN.fullmatch(image):
-            yield OwnerAsset(AssetKind.IMAGE, _normalize_repository(image))
+            yield OwnerAsset(AssetKind.IMAGE, normalize_repository(image))
         else:
             variables = [line for line in text.splitlines() if "=" in line and not _is_command_line(line)]
             yield OwnerAsset(
@@ -100,11 +100,18 @@ def iter_image_assets(spec: AllocationSpec, dockerfile: DockerfileReader) -> Ite
             )
 
 
+def list_private_images(spec: AllocationSpec, dockerfile: DockerfileReader) -> list[str]:
+    """Return the repositories from which an allocation gets images, if it has a registry login."""
+    return (
+        [image.name for image in iter_image_assets(spec, dockerfile)] if spec.workload.registry_login else []
+    )
+
+
 def _is_command_line(line: str) -> bool:
     return line.upper().startswith(("RUN ", "CMD ", "COPY ", "LABEL ", "HEALTHCHECK "))
 
 
-def _normalize_repository(image: str) -> str:
+def normalize_repository(image: str) -> str:
     """Return the name of an image without tag and digest, and with its registry."""
     folder, slash, last = image.partition("@")[0].rpartition("/")
     name, registry = f"{folder}{slash}{last.partition(':')[0]}", parse_image_registry(image)

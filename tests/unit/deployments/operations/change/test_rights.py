@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -9,11 +10,15 @@ import pytest
 
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
 from capabilities.services import apply_api_scope
 from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.models import AllocationTombstone, Deployment
+from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
+from node.models import Image
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from workers.storage.files.store import BundleStore
@@ -142,6 +147,45 @@ def test_dockerfile_of_a_collaborator_cannot_use_private_images(
     tree = make_shop_ensemble(make_service(build=uploaded(shared.bob, tmp_path, dockerfile)))
     refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=tree)
     assert any("may add the image" in reason.message for reason in refusal.reasons)
+
+
+def may_add_image(scene: Scene, image: str) -> bool:
+    tree = make_shop_ensemble(make_service(f"{APP}:1"), added=make_service(image))
+    try:
+        scene.plan(tree, scene.bob)
+    except Refusal as refusal:
+        assert "only alice may add the image" in refusal.detail
+        return False
+    return True
+
+
+def test_private_image_stays_private_after_its_login_and_deployment_are_deleted(shared: Scene) -> None:
+    old = replace(shared)
+    old.run(factories.make_ensemble({"public": make_service("other.example/public:1")}))
+    for key in Deployment.objects.exclude(pk=shared.key).values_list("pk", flat=True):
+        old.key = key
+        old.ask("shutdown", ID=old.key)
+        old.work()
+        old.ask("delete", ID=old.key)
+    assert purge_deleted_deployments(lambda _: None) == 2
+    shared.ask("secret/delete", Name="BANK")
+    assert not may_add_image(shared, "other.example/diary:1")
+    assert may_add_image(shared, "other.example/public:1")
+
+    AllocationTombstone.objects.update(private_images=None)  # as an earlier release has left them
+    assert not may_add_image(shared, "other.example/diary:1")
+
+
+def test_private_image_of_an_earlier_version_stays_private(shared: Scene) -> None:
+    diary = replace(shared, key=Deployment.objects.exclude(pk=shared.key).get().pk)
+    diary.apply(factories.make_ensemble({"diary": make_service("redis:7")}))
+    diary.work()
+    assert not may_add_image(shared, "other.example/diary:1")
+
+
+def test_image_that_the_owner_has_pulled_by_hand_stays_private(shared: Scene) -> None:
+    Image.objects.create(node=shared.node, owner=shared.alice, brought=True, names=["other.example/model:1"])
+    assert not may_add_image(shared, "other.example/model:1")
 
 
 def test_update_continues_after_its_author_loses_access(shared: Scene) -> None:
