@@ -21,6 +21,7 @@ PASSWORD = "pr0xy-pa55word"
 PLAIN = "http://127.0.0.1:9"
 WITH_LOGIN = f"http://me:{PASSWORD}@127.0.0.1:9"
 ADMINISTRATOR = partial(ProxyGrant, credentials=True, direct_hosts=("db",))
+PODMAN = SimpleNamespace(traits=SimpleNamespace(podman=True), client=lambda: None, address="")
 
 
 @pytest.fixture
@@ -58,17 +59,28 @@ def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_pr
     engine = Engine()
     assert not any(get_proxies(engine, rig.request(of_other_site=True)).values())
     for reach in (Reach.INTERNET, Reach.NOTHING):
-        assert get_proxies(engine, rig.request(egress=Egress(reach), get_proxy_grant=ADMINISTRATOR)) == {}
+        assert not any(
+            get_proxies(engine, rig.request(egress=Egress(reach), get_proxy_grant=ADMINISTRATOR)).values()
+        )
     configure(default={"httpProxy": "http://me:a@b/c@127.0.0.1:9", "allProxy": "me:a://b@127.0.0.1:9"})
     proxies = get_proxies(engine, rig.request())
     assert (proxies["HTTP_PROXY"], proxies["all_proxy"]) == (PLAIN, "127.0.0.1:9")
 
 
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
-def test_guest_on_podman_gets_empty_variables_in_place_of_those_of_the_engine(rig, get_proxies):
-    podman = SimpleNamespace(traits=SimpleNamespace(podman=True))
-    proxies = get_proxies(podman, rig.request(of_other_site=True))
-    assert (proxies["http_proxy"], proxies["HTTPS_PROXY"]) == ("", "")
+def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, configure, get_proxies):
+    guarded = rig.request(egress=Egress(Reach.INTERNET), get_proxy_grant=ADMINISTRATOR)
+    for request in (rig.request(of_other_site=True), guarded):
+        proxies = get_proxies(PODMAN, request)
+        assert (proxies["http_proxy"], proxies["HTTPS_PROXY"]) == ("", "")
+    proxies = get_proxies(PODMAN, rig.request())
+    assert (proxies["http_proxy"], proxies["HTTPS_PROXY"]) == (PLAIN, "")
+    assert "HTTPS_PROXY" not in get_proxies(PODMAN, rig.request(get_proxy_grant=ADMINISTRATOR))
+
+
+def test_own_proxy_on_podman_fills_the_other_spelling(rig, configure):
+    proxies = get_container_proxies(PODMAN, rig.request(params={"environment": [f"HTTPS_PROXY={PLAIN}"]}))
+    assert proxies["https_proxy"] == PLAIN and "HTTPS_PROXY" not in proxies
 
 
 def test_workload_proxy_variable_overrides_upper_and_lower_case_defaults(rig, configure):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -31,15 +31,15 @@ def get_container_proxies(engine: Engine, request: ExecutionRequest) -> dict[str
     if proxies.keys() - {NO_PROXY} and proxies.get(NO_PROXY) != "*":
         hosts = (proxies.get(NO_PROXY, ""), *LOCAL_HOSTS, *grant.direct_hosts)
         proxies[NO_PROXY] = ",".join(filter(None, hosts))
-    own_names = parse_variables(request.workload.environment)
-    return _hide_engine_proxies(engine, request, own_names) | _spell_variables(proxies, own_names)
+    own_values = parse_variables(request.workload.environment)
+    return _hide_engine_proxies(engine, request, own_values) | _spell_variables(proxies, own_values)
 
 
 def get_build_proxies(engine: Engine, request: ExecutionRequest) -> dict[str, str]:
     """Return the variables to add to the commands of a build."""
     proxies, _ = _get_granted_proxies(engine, request)
-    own_names = request.workload.build.args if request.workload.build else ()
-    return _hide_engine_proxies(engine, request, own_names) | _spell_variables(proxies, own_names)
+    own_values = request.workload.build.args if request.workload.build else {}
+    return _hide_engine_proxies(engine, request, own_values) | _spell_variables(proxies, own_values)
 
 
 def strip_credentials(address: str) -> str:
@@ -48,18 +48,29 @@ def strip_credentials(address: str) -> str:
 
 
 def _hide_engine_proxies(
-    engine: Engine, request: ExecutionRequest, own_names: Container[str]
+    engine: Engine, request: ExecutionRequest, own_values: Mapping[str, str]
 ) -> dict[str, str]:
-    """Return empty variables for a guest on Podman, which would pass on those of its service, with their passwords."""
-    if not (request.of_other_site and engine.traits.podman):
+    """Return variables that override those of Podman's service, unless the work may have their passwords."""
+    if not engine.traits.podman or (_may_use_proxies(request) and request.get_proxy_grant().credentials):
         return {}
     spellings = (spelling for name in PROXY_VARIABLES for spelling in (name.upper(), name))
-    return {spelling: "" for spelling in spellings if spelling not in own_names}
+    # An empty variable would turn off the proxy that the workload sets in the other spelling.
+    return {
+        spelling: own_values.get(spelling.swapcase(), "")
+        for spelling in spellings
+        if spelling not in own_values
+    }
+
+
+def _may_use_proxies(request: ExecutionRequest) -> bool:
+    # The variables of an emulator would not reach its virtual machine.
+    return not (
+        request.of_other_site or request.egress.guarded or get_abilities(request.executor).boots_guest
+    )
 
 
 def _get_granted_proxies(engine: Engine, request: ExecutionRequest) -> tuple[dict[str, str], ProxyGrant]:
-    # The variables of an emulator would not reach its virtual machine.
-    if request.of_other_site or request.egress.guarded or get_abilities(request.executor).boots_guest:
+    if not _may_use_proxies(request):
         return {}, ProxyGrant()
     engine.client()  # its address comes with the connection
     if not (proxies := _read_proxies(engine.address)):
