@@ -45,7 +45,10 @@ from deployments.rules.states import ArrayState, TaskState
 from deployments.selectors import NEVER_RAN
 from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.arrays import ArrayStalled
+from deployments.storage.volume.descriptions import list_existing_volume_names
+from deployments.storage.volume.homes import list_mounted_volume_names
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
@@ -190,6 +193,8 @@ def _submit_batch(key: str, submitted: SubmittedFile, maximum: int, now: datetim
         if (array := lock_array(key)) is None:
             return 0
         until = time.monotonic() + BATCH_MAX_S
+        if _awaits_new_volume(array, submitted.parsed.require_ensemble()):
+            maximum = 0 if array.tasks.filter(state=TaskState.QUEUED).exists() else 1
         for task in _select_due_tasks(array, now)[: _limit_to_free_slots(array, maximum)]:
             try:
                 task.deployment = _submit_task(array, task, submitted)
@@ -204,6 +209,14 @@ def _submit_batch(key: str, submitted: SubmittedFile, maximum: int, now: datetim
     if refusal:
         raise refusal
     return len(accepted)
+
+
+def _awaits_new_volume(array: Array, ensemble: Ensemble) -> bool:
+    """Say whether the next task creates a volume. Tasks that are placed at once would create one on each machine."""
+    names = {name for node in ensemble.nodes for name in list_mounted_volume_names(ensemble, node)}
+    if not names or array.done or array.tasks.filter(state=TaskState.RUNNING).exists():
+        return False
+    return not names <= list_existing_volume_names(array.owner)
 
 
 def _limit_to_free_slots(array: Array, wanted: int) -> int:

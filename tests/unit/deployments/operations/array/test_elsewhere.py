@@ -10,8 +10,10 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import handle_freed_remote_capacity
-from deployments.models import Deployment
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.models import AcceptedSite, Deployment
 from deployments.placement.price.services import set_price_limit
+from deployments.storage.volume.homes import build_deployment_bid_request
 from node.models import Peer
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import Batch
@@ -117,3 +119,18 @@ def test_head_of_the_queue_immediately_requests_bids_for_remotely_freed_capacity
     assert all(row.queued_at for row in waiting), [(row.status, row.reason) for row in waiting]
     handle_freed_remote_capacity(here.node.pk)
     assert [row.bid_requests.filter(decided=False).exists() for row in waiting] == [True, False]
+
+
+def test_tasks_follow_the_first_one_to_its_new_volume(here: LocalSite, there: FakeProvider) -> None:
+    AcceptedSite.objects.create(identity=here.root, site=Peer.objects.get().did)
+    mounting = ONE | {"allocations": {"one": factories.make_allocation(volumes=["fresh:/data"])}}
+    array = Batch.of(here.node, here.root, "0-2", Ensemble=mounting)
+    assert (array.having("queued"), array.having("waiting")) == ([0], [1, 2])
+    collect_bids(array.task(0).deployment)
+    step_parts(array.task(0).deployment)
+    array.feed()
+    assert (array.having("running"), array.having("queued")) == ([0], [1, 2])
+    home = array.task(0).deployment.allocations.get().node
+    follower = array.task(1).deployment
+    request = build_deployment_bid_request(follower, load_version_ensemble(follower.version_id))
+    assert [node.peer for node in request.nodes] == [home.peer_id]
