@@ -20,9 +20,6 @@ from deployments.spec.ensemble.text.tree import Scalar, Sequence, Tree
 _MEASURED: Final = "has no effect: the choice of a node does not depend on it"
 # `*` stands for each member of a map and each item of a list.
 IGNORED_FIELDS: Final[Mapping[str, str]] = {
-    "nodes.*.location.reject.*.asn": "has no effect: nodes do not publish their network",
-    "nodes.*.location.reject.*.isp": "has no effect: nodes do not publish their network",
-} | {
     f"{where}.{member}": _MEASURED
     for where in ("allocations.*.resources", "resources.*")
     for member in (

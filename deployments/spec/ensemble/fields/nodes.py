@@ -127,9 +127,10 @@ class LocationRule(Spec):
     country: str = declare_field(field_types.text(), "the country's ISO code")
     city: str = declare_field(field_types.text(), "the city; requires `country`")
     asn: int = declare_field(
-        field_types.number(0, (1 << 32) - 1), "no node matches it, because nodes do not publish their ASN"
+        field_types.number(0, (1 << 32) - 1),
+        "nodes do not publish it, so none matches `accept`, and `reject` refuses it",
     )
-    isp: str = declare_field(field_types.text(), "no node matches it, because nodes do not publish their ISP")
+    isp: str = declare_field(field_types.text(), "like `asn`")
 
     def check_and_normalize(self, reader: FieldReader) -> Self:
         if self.city and not self.country:
@@ -149,6 +150,15 @@ class LocationSpec(Spec):
     reject: tuple[LocationRule, ...] = declare_field(
         field_types.record_list(LocationRule), "never run in these locations", always=True
     )
+
+    def check_and_normalize(self, reader: FieldReader) -> Self:
+        if not reader.context.stored and any(rule.asn or rule.isp for rule in self.reject):
+            reader.error(
+                "reject",
+                "`asn` and `isp` cannot exclude a machine, because machines do not publish their network",
+                "reject a continent, country or city, or name the machines in `exclude_peers`",
+            )
+        return self
 
 
 _NAMES: Final = field_types.text_list(required=_ALLOCATIONS_HINT)

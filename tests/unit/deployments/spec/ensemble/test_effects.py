@@ -132,8 +132,12 @@ def test_each_schema_field_has_an_effect_or_is_listed_as_ignored() -> None:
     [
         ({"allocation": {"keys": [{"type": "ssh", "file": "ssh-rsa A"}]}}, f"{A}.keys"),
         (
-            {"node": {"location": {"reject": [{"continent": "EU", "asn": 1}]}}},
-            "nodes.here.location.reject[0].asn",
+            {
+                "allocation": {
+                    "resources": {"cpu": {"cores": 1, "threads": 2}, "ram": {"size": 1}, "disk": {"size": 1}}
+                }
+            },
+            f"{A}.resources.cpu.threads",
         ),
     ],
 )
@@ -145,6 +149,14 @@ def test_ignored_field_warns_and_is_refused_in_strict_mode(changes: dict[str, An
     with pytest.raises(Refusal) as refused:
         parse_submitted_file(text, strict=True)
     assert refused.value.code == "warnings" and path in refused.value.detail
+
+
+@pytest.mark.parametrize("network", [{"asn": 1}, {"isp": "Example"}])
+def test_exclusion_of_a_network_is_refused_unless_it_is_already_stored(network: dict[str, object]) -> None:
+    text = given(node={"location": {"reject": [{"continent": "EU"} | network]}})
+    with pytest.raises(Refusal, match=r"nodes\.here\.location\.reject: .* cannot exclude a machine"):
+        parse_submitted_file(text)
+    assert parse_ensemble(text, stored=True).ensemble is not None
 
 
 def test_ignored_field_with_an_empty_or_off_value_gives_no_warning() -> None:
