@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from deployments.rules.versions import build_desired_allocations
 from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.model import BackupSpec
+from deployments.spec.ensemble.model import AllocationType, BackupSpec
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.translate import translate_compose
 from deployments.storage.backup.databases import choose_backup_spec
@@ -66,11 +67,18 @@ def test_compose_service_declares_backup_under_x_dms(command: str, words: tuple[
     ("service", "pauses"),
     [
         ("image: 'postgres:17'", True),
-        ("image: 'registry.lab:5000/library/mariadb'", True),
+        ("image: vaultwarden/server", True),
         ("image: postgres, x-dms: {backup: {pause: false}}", False),
-        ("image: supabase/postgres-meta", False),
     ],
 )
-def test_database_is_paused_for_its_backup_by_default(service: str, pauses: bool) -> None:
+def test_service_is_paused_for_its_backup_by_default(service: str, pauses: bool) -> None:
     ensemble = translate_compose(f"services: {{db: {{{service}}}}}").ensemble
     assert choose_backup_spec(ensemble.allocations["db"]).pause is pauses
+
+
+@pytest.mark.parametrize(
+    ("image", "pauses"), [("registry.lab:5000/library/mariadb", True), ("supabase/postgres-meta", False)]
+)
+def test_task_is_paused_only_if_it_is_a_database(image: str, pauses: bool) -> None:
+    service = translate_compose(f"services: {{db: {{image: '{image}'}}}}").ensemble.allocations["db"]
+    assert choose_backup_spec(replace(service, type=AllocationType.TASK)).pause is pauses
