@@ -30,6 +30,7 @@ from deployments.engine.desired_state import (
 )
 from deployments.engine.preview import preview_next_step
 from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.allocation.lost_disks import require_disks_kept
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.allocation.selectors import list_unresponsive_hosts, load_current_usage
 from deployments.lifecycle.chain.visibility import reveal_predecessors
@@ -381,6 +382,7 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
             status=409,
             hint="nothing is left to stop",
         )
+    require_disks_kept(call, deployment.instances.all())
     offline = sorted({work.instance.node.name for work in find_offline_work(deployment.instances.all())})
     by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():

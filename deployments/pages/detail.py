@@ -17,6 +17,7 @@ from deployments.access.open.probes import PROBES
 from deployments.access.open.routes import resolve_service_name
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
+from deployments.lifecycle.allocation.lost_disks import loses_disks_on_stop
 from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
 from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.lifecycle.version.selectors import (
@@ -442,6 +443,8 @@ class DeploymentPage:
             if any(allocation.resumes_from_results for allocation in wanted)
             else "Logs and volumes are kept."
         )
+        if names := [allocation.spec.name for allocation in wanted if loses_disks_on_stop(allocation.spec)]:
+            kept += f" The disks of {', '.join(names)} are deleted."
         return (
             f"Stops {more}{what} on {format_count(machines, 'machine')}"
             f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. {kept}"

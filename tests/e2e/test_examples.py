@@ -43,7 +43,7 @@ def deploy(onboarded: Site) -> Iterator[Any]:
 
     yield run
     for key in made:
-        onboarded.cli("stop", key, "--wait", check=False)
+        onboarded.cli("stop", key, "--yes", "--wait", check=False)
     left = onboarded.json("resources")
     # A volume keeps its files, and with them its room, until somebody deletes it.
     left["free"]["disk_bytes"] += left["volumes"]["disk_bytes"]

@@ -84,7 +84,7 @@ def test_vm_example_boots_serves_and_shuts_down_by_power_button(
         shown.keyboard.type("echo in the brow''ser\n")
         shown.wait_for_function("() => window.dmsTerminal.text().includes('in the browser')")
 
-    site.cli("stop", "guest", "--wait")
+    site.cli("stop", "guest", "--yes", "--wait")
     wait_for(lambda: "powering off" in site.cli("logs", "guest", "server").stdout, what="the end of the log")
     (server,) = (
         row for row in site.read("/allocations/", deployment=deployment)["items"] if row["name"] == "server"
@@ -112,7 +112,7 @@ def test_vm_is_started_and_stopped_without_an_ensemble(site: Site, tmp_path: Pat
     row = site.read(f"/allocations/{listed['AllocationID']}/")
     assert row["status"] == "running"
     assert "own" in site.cli("vm", "list").stdout
-    assert "own shuts down" in site.cli("vm", "stop", "own").stdout
+    assert "own shuts down" in site.cli("vm", "stop", "own", "--yes").stdout
     engine = connect_to_engine()
     for container in list_containers(row["deployment_id"]):
         engine.containers.get(container).kill()  # without a system, nobody hears the power button

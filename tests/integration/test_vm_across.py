@@ -48,7 +48,7 @@ def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch:
             expect(shown.locator("#terminal-state")).to_have_text("connected")
             shown.keyboard.type("echo in the brow''ser\n")
             shown.wait_for_function("() => window.dmsTerminal.text().includes('in the browser')")
-        one.cli("stop", "far", "--wait")
+        one.cli("stop", "far", "--yes", "--wait")
         wait_for(lambda: "powering off" in one.cli("logs", "far", "server").stdout, what="the end of the log")
     finally:
         one.cli("drain", "--off")

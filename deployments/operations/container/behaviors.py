@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from deployments.behaviors import deployment_shutdown
 from deployments.engine.desired_state import request_allocation_stop
+from deployments.lifecycle.allocation.lost_disks import require_disks_kept
 from deployments.messages import ShutdownRequest
 from deployments.operations.container.messages import (
     ContainerListRequest,
@@ -110,6 +111,7 @@ def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopRe
     if alone:
         deployment_shutdown(call, ShutdownRequest(id=allocation.deployment_id))
     else:
+        require_disks_kept(call, [allocation])
         request_allocation_stop(allocation, actor=call.invoker.did, name=call.invoker.name)
     return ContainerStopResponse(
         ok=True, ensemble_id=allocation.deployment_id, allocation_id=allocation.public_id

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import time
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
@@ -16,6 +17,7 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.change.versions import cancel_update
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
+from dmsweb.cli.common.impact import can_prompt
 from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, cli_command
@@ -248,8 +250,10 @@ def _delete_deployment(
     if stops and not dry_run:
         # Nothing is stopped for somebody who may not delete it.
         payload["ID"] = key = session.call(DELETE, payload | {"DryRun": True})["ID"]
+        # The verb says that it deletes, so a script needs no --yes for what the stop deletes.
+        deleting = replace(session, yes=not can_prompt(session))
         try:
-            stopping = session.call(
+            stopping = deleting.call(
                 "/dms/node/deployment/shutdown", {"ID": deployment, **_build_grace_field(grace)}
             )
         except Refusal as refusal:

@@ -11,6 +11,7 @@ from typing import Final
 from docker import APIClient
 from docker.errors import DockerException
 
+from deployments.spec.ensemble.workload.virtual_machine import DISKS_FOLDER
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.images.base import import_layer_as_image, require_same_platform
 from workers.images.base_files import (
@@ -24,7 +25,7 @@ REFERENCE: Final = "dms.local/vm:1"
 START: Final = "/bin/start-guest"
 ASK: Final = "/bin/ask-agent"
 # The only folder in which QEMU can write. The engine makes it for each container, and removes it with it.
-FOLDER: Final = "/guest"
+FOLDER: Final = DISKS_FOLDER
 # The BIOS, that of the video device, and the programs that start a kernel: a bzImage, an ELF file, a Multiboot one.
 ROMS: Final = (
     *("bios-256k.bin", "kvmvapic.bin", "vgabios-stdvga.bin"),

@@ -16,6 +16,8 @@ RAM_OVERHEAD_BYTES: Final = 160 * MIB
 RAM_MIN_BYTES: Final = RAM_OVERHEAD_BYTES + 64 * MIB
 DISKS_MAX: Final = 16
 FILES_FOLDER: Final = "/files"
+# The disks are files in this folder, and last only if it is a volume.
+DISKS_FOLDER: Final = "/guest"
 # The name of an image that the site keeps.
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 # The same with its owner before it, if it is to be that of another person.

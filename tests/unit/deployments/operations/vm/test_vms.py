@@ -16,6 +16,7 @@ from deployments.models import Allocation, Deployment
 from dmsweb.accounts.services import create_user
 from dmsweb.client.files.scan import scan_into_bundle
 from node.actors.invocation import invoke
+from node.actors.rules.impact import ASK, CONFIRM_HEADER, DELETES_FIELD
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
@@ -118,3 +119,32 @@ def test_named_vm_image_is_available_to_all_users(
         ask(node, bob, "image/delete", Name="tiny")
     ask(node, alice, "image/delete", Name="tiny")
     assert [image["Name"] for image in ask(node, bob, "image/list")["Images"]] == ["debian-12"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("verb", ["deployment/shutdown", "allocation/stop", "allocation/restart"])
+@pytest.mark.parametrize("volume", ["disk:/data", "disk:/guest"])
+def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb: str, volume: str) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    node = factories.make_node()
+    node.executors = {"vm": {"available": True}}
+    node.save(update_fields=["executors"])
+    client.force_login(user := create_user("alice"))
+    execution = {"type": "vm", "image": "/k/disk.raw"}
+    server = factories.make_allocation("service", executor="vm", execution=execution, volumes=[volume])
+    deployment = factories.submit_ensemble(
+        node, ensure_user_identity(user), factories.make_ensemble({"server": server})
+    )
+    deployment_advance(deployment.pk)
+    factories.started(deployment.allocations.get())
+    deployment_advance(deployment.pk)
+    loses_disk = volume != "disk:/guest"
+    assert ("disks of server are deleted" in client.get(f"/deployments/{deployment.pk}/").text) is loses_disk
+
+    payload = {"ID": deployment.pk} | ({"AllocationName": "server"} if "allocation" in verb else {})
+    response = client.post(
+        f"/api/v1/dms/node/{verb}", payload, content_type="application/json", headers={CONFIRM_HEADER: ASK}
+    )
+    assert (response.status_code, response.json().get(DELETES_FIELD)) == (
+        (409, True) if loses_disk else (200, None)
+    )

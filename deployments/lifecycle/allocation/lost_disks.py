@@ -1,0 +1,33 @@
+"""Asks before a stop or a restart deletes the disks of virtual machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from deployments.models import Allocation
+from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.workload.virtual_machine import DISKS_FOLDER
+from node.actors.impact import build_impact_refusal
+from node.actors.registry import Call
+from node.machine.rules.executors import get_abilities
+
+
+def loses_disks_on_stop(spec: AllocationSpec) -> bool:
+    """Say whether an allocation is a virtual machine whose disks are in no volume."""
+    has_volume = any(volume.mount_destination == DISKS_FOLDER for volume in spec.volumes)
+    return spec.abilities.boots_guest and not has_volume
+
+
+def require_disks_kept(call: Call, instances: Iterable[Allocation]) -> None:
+    """Raise the Refusal that asks first, if the caller wants that and stopping these instances deletes a disk."""
+    if not (call.impact and call.impact.ask_first):
+        return
+    warnings = [
+        f"the disk of {instance.name} is deleted, because it has no volume at {DISKS_FOLDER}"
+        for instance in instances
+        if instance.status == Allocation.Status.RUNNING
+        and get_abilities(instance.executor).boots_guest
+        and loses_disks_on_stop(instance.parsed_spec)
+    ]
+    if warnings:
+        raise build_impact_refusal(warnings, deletes=True)
