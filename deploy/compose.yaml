@@ -61,14 +61,14 @@ services:
       - sh
       - -c
       - >-
-        tls="$${DMS_TLS#off}";
+        tls=$$(python -c 'import dmsweb.env; print(dmsweb.env.is_tls_self_signed() or "")') || exit;
         exec uvicorn dmsweb.asgi:application --host "$$DMS_BIND" --port "$$DMS_PORT"
         --http h11 --no-access-log --no-server-header --timeout-keep-alive 60 --timeout-graceful-shutdown 3
         --forwarded-allow-ips "$${DMS_PUBLIC_URL:+$${DMS_TRUSTED_PROXIES:-127.0.0.1,::1}}"
         $${tls:+--ssl-keyfile "$$DMS_HOME/tls/key.pem" --ssl-certfile "$$DMS_HOME/tls/certificate.pem"}
     healthcheck:
       test: >-
-        tls="$${DMS_TLS#off}";
+        tls=$$(python -c 'import dmsweb.env; print(dmsweb.env.is_tls_self_signed() or "")');
         curl --fail --silent --show-error --insecure --noproxy '*' --header 'Host: localhost'
         "http$${tls:+s}://$$DMS_BIND:$$DMS_PORT/readyz"
       interval: 10s

@@ -5,6 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from capabilities.rules.hosts import is_loopback_host
+
+PLAIN_HTTP_VARIABLES = ("DMS_PUBLIC_URL", "DMS_TRUSTED_PROXIES", "DMS_PEER_PLAIN_HTTP")
+
 
 def env_text(name: str, default: str = "") -> str:
     """Return the content of the file that `<name>_FILE` names, or else the variable, or else the default."""
@@ -43,7 +47,15 @@ def is_tls_self_signed() -> bool:
     text = env_text("DMS_TLS").lower()
     if text not in ("", "off", "self"):
         raise ValueError(f"DMS_TLS={text!r} is not valid; use self, or off for plain HTTP")
+    if not text and os.environ.get("DMS_IN_CONTAINER"):
+        # Compose starts the site, so no `up` has chosen TLS for an address that other machines reach.
+        return needs_own_tls() and not is_loopback_host(env_text("DMS_BIND") or "localhost")
     return text == "self"
+
+
+def needs_own_tls() -> bool:
+    """Say whether no variable tells of a proxy or a trusted network that protects the logins."""
+    return not any(map(os.environ.get, PLAIN_HTTP_VARIABLES))
 
 
 def env_list(name: str) -> list[str]:

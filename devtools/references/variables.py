@@ -67,7 +67,7 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_TLS",
             "`self` serves HTTPS with the [site's own certificate](../operating/pooling.md#addresses-and-tls), "
             "and `off` plain HTTP.",
-            "as at the last `up`, else `off`",
+            "as at the last `up`, else `self` if other machines reach the site directly",
         ),
         V("DMS_HSTS_S", "How long browsers insist on HTTPS. `0` turns HSTS off.", "a year"),
         V("DMS_HSTS_SUBDOMAINS", "`1` extends HSTS to all subdomains, which is hard to undo.", "off"),

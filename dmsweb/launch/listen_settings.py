@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DEFAULT_PORT, DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.env import is_tls_self_signed
+from dmsweb.env import is_tls_self_signed, needs_own_tls
 from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.hosts import membership
@@ -21,7 +21,6 @@ from dmsweb.launch.listen import LOOPBACK, is_own_address
 from dmsweb.launch.processes import members, table
 
 SETTINGS_FILE = ("run", "listen.json")
-PLAIN_HTTP_VARIABLES = ("DMS_PUBLIC_URL", "DMS_TRUSTED_PROXIES", "DMS_PEER_PLAIN_HTTP")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +71,7 @@ def read_listen_options(bind: str | None = None, port: int | None = None) -> Lis
         bind,
         _read_port_variable() if port is None else port,
         _read_tls_variable(),
-        needs_own_tls=not any(map(os.environ.get, PLAIN_HTTP_VARIABLES)),
+        needs_own_tls=needs_own_tls(),
     )
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb import home as home_module
+from dmsweb.env import PLAIN_HTTP_VARIABLES, is_tls_self_signed
 from dmsweb.home import Home
 from dmsweb.launch import listen_settings
 from dmsweb.launch.doctor.host import check_port
@@ -83,13 +84,27 @@ def test_only_a_set_tls_variable_changes_tls(monkeypatch, value, expected):
 def test_opening_the_site_to_other_machines_turns_tls_on(
     home, monkeypatch, remembered_bind, bind, variables, has_tls
 ):
-    for name in ("DMS_TLS", *listen_settings.PLAIN_HTTP_VARIABLES):
+    for name in ("DMS_TLS", *PLAIN_HTTP_VARIABLES):
         monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     record_start(home, ListenSettings(remembered_bind))
     options = listen_settings.read_listen_options(bind)
     assert listen_settings.choose_usable_settings(home, options).tls is has_tls
+
+
+@pytest.mark.parametrize(
+    ("variables", "has_tls"),
+    [
+        ({"DMS_BIND": "192.0.2.7"}, True),
+        ({"DMS_BIND": "127.0.0.1"}, False),
+        ({"DMS_BIND": "192.0.2.7", "DMS_TLS": "off"}, False),
+        ({"DMS_BIND": "192.0.2.7", "DMS_PUBLIC_URL": "https://dms.example.org"}, False),
+    ],
+)
+def test_opening_a_compose_site_to_other_machines_turns_tls_on(monkeypatch, variables, has_tls):
+    monkeypatch.setattr("os.environ", {"DMS_IN_CONTAINER": "1", **variables})
+    assert is_tls_self_signed() is has_tls
 
 
 def test_invalid_tls_variable_is_refused_with_the_valid_values(monkeypatch):
