@@ -165,10 +165,10 @@ def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image,
             number,
             script,
             params={"image": image, "files": [{"path": path, "content": f"{value}\n"} for path in paths]},
-            copies=build_key_copies([KeySpec(type=SSH, secret="key")], {"key": value.encode()}),
+            copies=build_key_copies([KeySpec(type=SSH, secret="key")], {"key": value.encode()}, "lab"),
             secret_places=frozenset({*paths, SSH}),
         )
-        assert ran(rig, request).split() == [str(number), value, value, value]
+        assert ran(rig, request).split() == [str(number), value, value, value, "dms:lab"]
 
 
 def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):

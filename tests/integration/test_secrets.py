@@ -20,7 +20,7 @@ SCRIPT = (
     'cmp /etc/signing /run/secrets/key; cat /run/secrets/key; echo "is $TOKEN"; '
     'printf "%s" "$${TOKEN%test}"; sleep 1; echo test; echo "$TOKEN" >&2'
 )
-SHOWN = "444\n700\n600\n600\nssh-ed25519 AAAA me\n***\n***\n***\nis ***\n***\n"
+SHOWN = "444\n700\n600\n600\nssh-ed25519 AAAA me dms:job\n***\n***\n***\nis ***\n***\n"
 
 
 def ensemble(peer: str) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Allocation, Job
 from deployments.remote.services.routing import build_instance_reference
 from deployments.rules.paths import build_ensemble_path
@@ -47,7 +48,8 @@ def attach_secrets(request: ExecutionRequest, allocation: Allocation) -> Executi
     Raise SecretsUnavailableError if they cannot be had now, and ExecutorError if another try would not help.
     """
     names, keys = list_allocation_secrets(allocation.parsed_spec), allocation.parsed_spec.keys
-    if not names and not keys:
+    writes_keys = bool(keys) or _may_have_former_keys(request, allocation)
+    if not names and not writes_keys:
         return request
     try:
         values = _fetch_or_reuse_values(allocation, names) if names else {}
@@ -58,7 +60,10 @@ def attach_secrets(request: ExecutionRequest, allocation: Allocation) -> Executi
         raise ExecutorError(
             Cause.START_FAILED, f"its secrets are not available: {refusal.detail_with_hint}"
         ) from None
-    key_files = build_key_copies(keys, plain)
+    service = allocation.parsed_spec.service
+    key_files = (
+        build_key_copies(keys, plain, service, _list_services(allocation) - {service}) if writes_keys else ()
+    )
     places = {place for place, _ in key_files} | {file.path for file in request.workload.files if file.secret}
     return replace(
         request,
@@ -67,6 +72,27 @@ def attach_secrets(request: ExecutionRequest, allocation: Allocation) -> Executi
         copies=(*request.copies, *key_files),
         secret_places=frozenset(places),
     )
+
+
+def _may_have_former_keys(request: ExecutionRequest, allocation: Allocation) -> bool:
+    """Say whether a volume may hold the keys of an earlier instance, also of a replaced deployment."""
+    if (
+        not request.mounts
+        or request.workload.read_only
+        or not allocation.parsed_spec.abilities.receives_files
+    ):
+        return False
+    return Allocation.objects.filter(
+        owner=allocation.owner_id,
+        deployment__name=allocation.deployment.name,
+        name=allocation.name,
+        spec__keys__0__isnull=False,
+    ).exists()
+
+
+def _list_services(allocation: Allocation) -> set[str]:
+    ensemble = find_readable_ensemble(allocation.version_id)
+    return {spec.service for spec in ensemble.allocations.values()} if ensemble else set()
 
 
 def _fetch_or_reuse_values(allocation: Allocation, names: set[str]) -> SecretValues:
