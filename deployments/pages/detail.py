@@ -59,6 +59,7 @@ from deployments.storage.results.copies import find_offline_results
 from deployments.storage.results.retention import describe_unfetched_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from node.capability.rules.money import HourlyTotal
+from node.machine.rules.executors import get_abilities
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
 from node.pages.rules.formats import format_count, format_time_span
@@ -421,6 +422,15 @@ class DeploymentPage:
         return self.deployment.status in LAUNCH and not self.deployment.launched
 
     @property
+    def disk_loss(self) -> str:
+        """The sentence that names the virtual machines whose disks a stop deletes; empty if there are none."""
+        if not any(get_abilities(allocation.executor).boots_guest for allocation in self.allocations):
+            return ""
+        wanted = load_version_allocations(self.deployment.version_id).values()
+        names = [allocation.spec.name for allocation in wanted if loses_disks_on_stop(allocation.spec)]
+        return f"The disks of {', '.join(names)} are deleted when they stop or restart." if names else ""
+
+    @property
     def consequence(self) -> str:
         """The sentences that say what a shutdown stops."""
         live = [a for a in self.allocations if a.status in {"pending", "running", "standby"}]
@@ -443,8 +453,6 @@ class DeploymentPage:
             if any(allocation.resumes_from_results for allocation in wanted)
             else "Logs and volumes are kept."
         )
-        if names := [allocation.spec.name for allocation in wanted if loses_disks_on_stop(allocation.spec)]:
-            kept += f" The disks of {', '.join(names)} are deleted."
         return (
             f"Stops {more}{what} on {format_count(machines, 'machine')}"
             f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. {kept}"

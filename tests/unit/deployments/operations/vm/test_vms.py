@@ -139,7 +139,8 @@ def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb:
     factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
     loses_disk = volume != "disk:/guest"
-    assert ("disks of server are deleted" in client.get(f"/deployments/{deployment.pk}/").text) is loses_disk
+    page = client.get(f"/deployments/{deployment.pk}/").text
+    assert page.count("disks of server are deleted") == (2 if loses_disk else 0)  # in both dialogs
 
     payload = {"ID": deployment.pk} | ({"AllocationName": "server"} if "allocation" in verb else {})
     response = client.post(
