@@ -7,6 +7,7 @@ from typing import Final
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, BackupSpec
 from node.machine.rules.executors import get_abilities
 
+PAUSED_VOLUME_MAX_BYTES: Final = 10 << 30
 DATABASE_IMAGES: Final = frozenset(
     {
         *("postgres", "postgresql", "postgis", "pgvector", "pgvecto-rs", "timescaledb", "timescaledb-ha"),
@@ -17,11 +18,13 @@ DATABASE_IMAGES: Final = frozenset(
 )
 
 
-def choose_backup_spec(spec: AllocationSpec) -> BackupSpec:
+def choose_backup_spec(spec: AllocationSpec, volume_bytes: int = 0) -> BackupSpec:
     """Return an allocation's `backup`. Without one, a service is paused, because any may have a file such as SQLite's.
 
-    A task may end at any moment, which would fail a backup with a pause. So it is paused only if it is a database.
+    A task may end at any moment, which would fail a backup with a pause. And a pause needs a mirror, for which a large
+    volume may not find the space. So these two are paused only for a known database.
     """
     image_name = spec.workload.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    may_have_database = spec.type == AllocationType.SERVICE or image_name in DATABASE_IMAGES
-    return spec.backup or BackupSpec(pause=may_have_database and get_abilities(spec.executor).can_pause)
+    is_pause_cheap = spec.type == AllocationType.SERVICE and volume_bytes <= PAUSED_VOLUME_MAX_BYTES
+    wants_pause = is_pause_cheap or image_name in DATABASE_IMAGES
+    return spec.backup or BackupSpec(pause=wants_pause and get_abilities(spec.executor).can_pause)

@@ -59,17 +59,19 @@ def select_writers(volume: Volume, keys: list[str]) -> Iterator[VolumeWriter]:
             else [volume.destination]
         )
         if paths:
-            yield VolumeWriter(row, _resolve_backup_spec(row), frozenset(map(posixpath.normpath, paths)))
+            yield VolumeWriter(
+                row, _resolve_backup_spec(row, volume), frozenset(map(posixpath.normpath, paths))
+            )
 
 
-def _resolve_backup_spec(row: Allocation) -> BackupSpec:
+def _resolve_backup_spec(row: Allocation, volume: Volume) -> BackupSpec:
     """Return the member `backup` of the wanted version, unless that replaces this instance. A change of it does not."""
     own, wanted = (
         load_version_allocations(key).get(row.name) if find_readable_ensemble(key) else None
         for key in (row.version_id, row.deployment.version_id)
     )
     chosen = wanted if own and wanted and own.hash == wanted.hash else own
-    return choose_backup_spec(chosen.spec) if chosen else BackupSpec()
+    return choose_backup_spec(chosen.spec, volume.used_bytes or 0) if chosen else BackupSpec()
 
 
 def list_written_volumes(allocations: Sequence[Allocation]) -> list[Volume]:

@@ -79,6 +79,7 @@ def test_service_is_paused_for_its_backup_by_default(service: str, pauses: bool)
 @pytest.mark.parametrize(
     ("image", "pauses"), [("registry.lab:5000/library/mariadb", True), ("supabase/postgres-meta", False)]
 )
-def test_task_is_paused_only_if_it_is_a_database(image: str, pauses: bool) -> None:
+def test_task_or_large_volume_is_paused_only_for_a_database(image: str, pauses: bool) -> None:
     service = translate_compose(f"services: {{db: {{image: '{image}'}}}}").ensemble.allocations["db"]
     assert choose_backup_spec(replace(service, type=AllocationType.TASK)).pause is pauses
+    assert choose_backup_spec(service, volume_bytes=1 << 40).pause is pauses
