@@ -1,5 +1,6 @@
-"""Ties a login to the browser's computer, where the site has neither TLS nor a host name of its own.
+"""Encrypts the session cookie, so that a session's key alone, as the database has it, logs nobody in.
 
+Where the site has neither TLS nor a host name of its own, this also ties the login to the browser's computer.
 At `http://192.168.1.5:8765`, a browser sends the site's cookies to that machine's public ports, too, and no attribute
 of a cookie prevents it. So the cookie holds the session's key encrypted for the client's address, and opens nothing for
 a workload or its owner.
@@ -22,17 +23,15 @@ from dmsweb.proxy.rules.headers import Headers, parse_request_cookies
 
 
 class LoginBindingMiddleware:
-    """ASGI middleware that encrypts and decrypts the session cookie of plain HTTP from other computers."""
+    """ASGI middleware that encrypts and decrypts the session cookie."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        client = scope.get("client")
-        if not client or scope.get("scheme") in ("https", "wss") or is_loopback_host(client[0]):
-            await self._application(scope, receive, send)
-            return
-        cipher = Fernet(urlsafe_b64encode(salted_hmac(__name__, client[0], algorithm="sha256").digest()))
+        address = client[0] if (client := scope.get("client")) else ""
+        is_unbound = scope.get("scheme") in ("https", "wss") or is_loopback_host(address)
+        cipher = create_cookie_cipher("" if is_unbound else address)
 
         async def send_encrypted(message: MutableMapping[str, Any]) -> None:
             if "headers" in message:
@@ -42,8 +41,13 @@ class LoginBindingMiddleware:
                 ]
             await send(message)
 
-        headers = _decrypt_session(cipher, scope["headers"])
+        headers = _decrypt_session(cipher, scope.get("headers", []))
         await self._application({**scope, "headers": headers}, receive, send_encrypted)
+
+
+def create_cookie_cipher(address: str = "") -> Fernet:
+    """Return the cipher for the cookies that are tied to this client address, or to none."""
+    return Fernet(urlsafe_b64encode(salted_hmac(__name__, address, algorithm="sha256").digest()))
 
 
 def _encrypt_session(cipher: Fernet, set_cookie: bytes) -> bytes:

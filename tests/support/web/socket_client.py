@@ -10,8 +10,20 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from asgiref.testing import ApplicationCommunicator
+from django.conf import settings
+from django.test import Client
+
+from dmsweb.login_binding import create_cookie_cipher
 
 PATIENCE_S = 10.0
+
+
+def format_cookies(client: Client) -> str:
+    """Return a test client's cookies as a browser has them. Django's client bypasses their encryption."""
+    cookies = {name: morsel.value for name, morsel in client.cookies.items()}
+    if key := cookies.get(settings.SESSION_COOKIE_NAME):
+        cookies[settings.SESSION_COOKIE_NAME] = create_cookie_cipher().encrypt(key.encode()).decode()
+    return "; ".join(f"{name}={value}" for name, value in cookies.items())
 
 
 class Socket(ApplicationCommunicator):

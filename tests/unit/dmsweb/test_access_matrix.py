@@ -33,7 +33,7 @@ from tests.support.examples import is_full_run
 from tests.support.rows import create_instance_row
 from tests.support.web.access_matrix import AccessScene, build_path, list_routes, roll_back_changes
 from tests.support.web.people import PASSWORD
-from tests.support.web.socket_client import Socket
+from tests.support.web.socket_client import Socket, format_cookies
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 
 pytestmark = pytest.mark.slow
@@ -271,8 +271,7 @@ async def opens(scene: AccessScene, who: str, path: str) -> bool:
     headers = [(b"origin", b"http://localhost")]
     if who == "revoked":
         headers.append((b"authorization", f"Bearer {scene.revoked}".encode()))
-    cookies = scene.clients[who].cookies.items()
-    headers.append((b"cookie", "; ".join(f"{name}={morsel.value}" for name, morsel in cookies).encode()))
+    headers.append((b"cookie", format_cookies(scene.clients[who]).encode()))
     socket = Socket(application, path, headers)
     accepted = await socket.connect()
     await socket.disconnect()

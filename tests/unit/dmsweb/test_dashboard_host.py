@@ -98,3 +98,21 @@ def test_cookie_of_plain_http_in_a_network_works_only_for_its_computer(people):
         return [(await connect(address, browser.cookies).get("/")).status_code for address in addresses]
 
     assert log_in_and_try_from("192.0.2.7", "192.0.2.8", "127.0.0.1") == [200, 302, 302]
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("scheme", "address"), [("http", "127.0.0.1"), ("https", "192.0.2.7")])
+def test_session_key_from_the_database_logs_nobody_in(people, scheme, address):
+    transport = httpx.ASGITransport(LoginBindingMiddleware(get_asgi_application()), client=(address, 1))
+    origin = f"{scheme}://testserver"
+
+    @async_to_sync
+    async def try_cookie_and_stored_key():
+        browser = httpx.AsyncClient(transport=transport, base_url=origin, headers={"origin": origin})
+        token = (await browser.get("/login/")).cookies[settings.CSRF_COOKIE_NAME]
+        await browser.post("/login/", data=BOB | {"csrfmiddlewaretoken": token})
+        with_cookie = await browser.get("/")
+        browser.cookies = {settings.SESSION_COOKIE_NAME: (await Session.objects.aget()).pk}
+        return with_cookie.status_code, (await browser.get("/")).status_code
+
+    assert try_cookie_and_stored_key() == (200, 302)

@@ -16,7 +16,7 @@ from dmsweb.sockets.live import PAGES
 from node.pages import live
 from tests.support.rows import create_instance_row
 from tests.support.web.moved_deployment import create_moved_deployment
-from tests.support.web.socket_client import PATIENCE_S, Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
@@ -25,8 +25,7 @@ ORIGIN = (b"origin", b"http://localhost")
 def socket(client, path="/ws/live/", origin=ORIGIN):
     headers = [origin] if origin else []
     if client is not None:
-        cookie = "; ".join(f"{name}={morsel.value}" for name, morsel in client.cookies.items())
-        headers.append((b"cookie", cookie.encode()))
+        headers.append((b"cookie", format_cookies(client).encode()))
     return Socket(application, path, headers)
 
 

@@ -44,7 +44,7 @@ from tests.support.require import ROOT
 from tests.support.source_packages import SOURCE_PACKAGES
 from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.share_matrix import TEAM, ShareScene
-from tests.support.web.socket_client import PATIENCE_S
+from tests.support.web.socket_client import PATIENCE_S, format_cookies
 from tests.unit.dmsweb.open_connections import (
     HTTP_PORT,
     SOCKET_PORT,
@@ -102,7 +102,7 @@ class Site(ShareScene):
     def ways(self, by_login: bool = False) -> dict[str, Way]:
         """Return the arguments of `Connection` for each kind."""
         charlie, key = self.people.identity("charlie"), self.allocation.pk
-        login = {"cookie": "; ".join(f"{name}={one.value}" for name, one in self.browser.cookies.items())}
+        login = {"cookie": format_cookies(self.browser)}
         own = login if by_login else {"authorization": f"Bearer {self.token}"}
 
         def ticket(path: str, **payload: Any) -> str:

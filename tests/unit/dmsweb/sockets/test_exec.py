@@ -32,7 +32,7 @@ from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.services import wait_for
 from tests.support.web.exec_socket import FakeTerminalSource, create_running_instance, receive_message
-from tests.support.web.socket_client import PATIENCE_S, Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 from workers.streams import terminals
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 
@@ -49,8 +49,7 @@ def ask(people, allocation, name="bob", **payload):
 def socket(path, *, client=None, token="", origin=HERE):
     headers = [(b"host", b"localhost")] + ([origin] if origin else [])
     if client is not None:
-        cookie = "; ".join(f"{key}={morsel.value}" for key, morsel in client.cookies.items())
-        headers.append((b"cookie", cookie.encode()))
+        headers.append((b"cookie", format_cookies(client).encode()))
     if token:
         headers.append((b"authorization", f"Bearer {token}".encode()))
     return Socket(application, path, headers)

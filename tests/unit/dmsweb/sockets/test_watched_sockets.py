@@ -19,7 +19,7 @@ from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
 from node.pages.live import format_account_group
 from tests.support.web.people import PASSWORD
-from tests.support.web.socket_client import PATIENCE_S, Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
@@ -34,8 +34,7 @@ def announced(monkeypatch):
 
 
 def by_cookie(client):
-    cookie = "; ".join(f"{name}={morsel.value}" for name, morsel in client.cookies.items())
-    return Socket(application, "/ws/live/", [ORIGIN, (b"cookie", cookie.encode())])
+    return Socket(application, "/ws/live/", [ORIGIN, (b"cookie", format_cookies(client).encode())])
 
 
 def by_token(text):
