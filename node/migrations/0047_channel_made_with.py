@@ -13,6 +13,6 @@ class Migration(migrations.Migration):
         migrations.AddField(
             model_name='channel',
             name='made_with',
-            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token with which this was created, if any. Revoking that token ends it.', max_length=64, verbose_name='created with token'),
+            field=models.CharField(blank=True, default='', editable=False, help_text='The key of the API token that has created the credential, if any. Both are revoked together.', max_length=64, verbose_name='created with token'),
         ),
     ]
