@@ -382,7 +382,7 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
             status=409,
             hint="nothing is left to stop",
         )
-    require_disks_kept(call, deployment.instances.all())
+    require_disks_kept(call, request.id, deployment.instances.all())
     offline = sorted({work.instance.node.name for work in find_offline_work(deployment.instances.all())})
     by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():

@@ -127,7 +127,7 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     if not (request.all or request.allocation_names):
         allocation = _require_allocation(call, request)
         _require_price_within_limit(call, allocation.deployment)
-        require_disks_kept(call, [allocation])
+        require_disks_kept(call, request.id, [allocation])
         request_allocation_restart(allocation, actor=actor, name=name)
         return AllocationRestartResponse(**_build_accepted_response(allocation).model_dump())
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -136,7 +136,7 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     rows = sorted(named or deployment.allocations.all(), key=lambda row: (row.level, row.name))
     rows = rows or [get_allocation_by_name(deployment, "")]  # which says that it was not placed
     _require_price_within_limit(call, deployment)
-    require_disks_kept(call, rows)
+    require_disks_kept(call, request.id, rows)
     if deployment.status in states.TERMINAL:
         start_ended_deployment(
             deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now, viewer=call.invoker
@@ -162,7 +162,7 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
 def allocation_stop(call: Call, request: AllocationStopRequest) -> AllocationControlResponse:
     """Stop one allocation for good. After its last allocation, the deployment is completed."""
     allocation = _require_allocation(call, request)
-    require_disks_kept(call, [allocation])
+    require_disks_kept(call, request.id, [allocation])
     request_allocation_stop(
         allocation, actor=call.invoker.did, name=call.invoker.name, grace_s=request.grace_s
     )

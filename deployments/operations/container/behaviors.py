@@ -104,6 +104,7 @@ def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopRe
     """Stop a container that this node started. The request for an external container is refused."""
     allocation = get_running_container(call, request.execution_id, request.execution_type)
     require_deployment_access(call.invoker, allocation.deployment, call.path)
+    require_disks_kept(call, request.execution_id, [allocation])
     alone = (
         is_standalone_container(allocation.deployment.metadata)
         or allocation.deployment.allocations.count() == 1
@@ -111,7 +112,6 @@ def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopRe
     if alone:
         deployment_shutdown(call, ShutdownRequest(id=allocation.deployment_id))
     else:
-        require_disks_kept(call, [allocation])
         request_allocation_stop(allocation, actor=call.invoker.did, name=call.invoker.name)
     return ContainerStopResponse(
         ok=True, ensemble_id=allocation.deployment_id, allocation_id=allocation.public_id

@@ -143,6 +143,15 @@ def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb:
     assert page.count("disks of server are deleted") == (2 if loses_disk else 0)  # in both dialogs
 
     payload = {"ID": deployment.pk} | ({"AllocationName": "server"} if "allocation" in verb else {})
+    if loses_disk:
+        root = ensure_user_identity(create_user("root", admin=True))
+        with pytest.raises(Refusal, match="this one belongs to alice"):
+            invoke(
+                identity=root,
+                path=f"/dms/node/{verb}",
+                payload=payload | {"ID": deployment.name},
+                source="cli",
+            )
     response = client.post(
         f"/api/v1/dms/node/{verb}", payload, content_type="application/json", headers={CONFIRM_HEADER: ASK}
     )
