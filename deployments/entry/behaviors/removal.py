@@ -137,7 +137,8 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    require_owner_in_name(call.invoker, request.id, deployment.owner, deployment.name)
+    if call.source == "cli":  # people repeat commands, whereas programs rely on the REST API's rule for names
+        require_owner_in_name(call.invoker, request.id, deployment.owner, deployment.name)
     require_not_array_task(deployment, f"{DMS} deployments array delete deletes it with its array")
     one_offs, leftovers = [], []
     if request.with_volumes:

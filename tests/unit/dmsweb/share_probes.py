@@ -39,6 +39,8 @@ def build_behavior_probes(things: ShareScene) -> dict[str, Probe]:
             body = {name: value for name, value in values.items() if name in members}
             if "ID" in members and "/volume/" in entry.path:
                 body["ID"] = int(things.scene.keys["volumes"])
+            if "Backup" in members:
+                body.pop("Name", None)  # it only repeats how the backup was found
             body |= {
                 name: required[name] for name in required.keys() & members if members[name].is_required()
             }

@@ -132,7 +132,7 @@ def test_writing_a_secret_of_another_user_does_not_affect_the_admin_secret_of_th
 ) -> None:
     alice = ApiClient(people.alice)
     alice("post", "secrets/", name="KEY", secret="hers")
-    key = ApiClient(people.bob)("post", "secrets/", name="KEY", secret="his").json()["id"]
+    key = ApiClient(people.bob)("post", "secrets/", name="KEY", secret="his own").json()["id"]
     assert alice("delete", f"secrets/{key}/").status_code == 403
     assert alice("put", f"secrets/{key}/", secret="x").status_code == 403
     people.client("alice").post(f"/secrets/{key}/delete/")

@@ -206,7 +206,10 @@ async def test_variable_values_reach_the_command_but_not_the_audit_log(people, s
 
     def rows():
         events = session.allocation.deployment.events.filter(kind="exec")
-        for kept in (ExecSession.objects.all(), events, AuditEntry.objects.filter(path=EXEC)):
+        assert {event.fields["command"] for event in events} >= {words[0]} and "a=b" not in str(
+            list(events.values())
+        )
+        for kept in (ExecSession.objects.all(), AuditEntry.objects.filter(path=EXEC)):
             texts = [str(row) for row in kept.values()]
             assert texts and all("PGPASSWORD=" in one and "a=b" in one for one in texts)
             assert "hunter2" not in str(texts)
