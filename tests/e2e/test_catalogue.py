@@ -53,7 +53,7 @@ def test_app_keeps_its_password_and_address_when_updated_to_a_newer_commit(
 
         commit(tmp_path / "apps", {NOTES_FILE: NOTES.replace(":-first", ":-second")})
         site.cli("template", "add", f"{server}/apps/.git")
-    site.cli("template", "deploy", "notes", "--update", "--yes", "--wait")
+    site.cli("template", "deploy", "notes", "--update", "--wait")
     site.cli("template", "remove", "apps")
     page.goto(f"{url}/?again")
     expect(page.locator("body")).to_have_text(f"ahoy, second at {url}")

@@ -11,7 +11,7 @@ import click
 from deployments.spec.template.rules import summarize_template_names
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.command_line import invoke_command
-from dmsweb.cli.common.impact import confirm_data_loss
+from dmsweb.cli.common.impact import confirm
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group, make_yes_option
@@ -20,6 +20,7 @@ from dmsweb.client import answers
 from dmsweb.client.files.repository import FETCH_S
 from dmsweb.client.files.selection.upload import UploadOptions
 from dmsweb.client.files.upload import prepare_upload, upload_or_fetch_folder
+from node.actors.rules.impact import AFFECTS_WORK
 
 template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"
@@ -149,7 +150,8 @@ def deploy(
     if changes := response["UnaskedChanges"]:
         session.output.log("\n".join(("the template replaces edits or earlier defaults:", *changes)))
         if "--dry-run" not in read.args:
-            confirm_data_loss(session, "the update changes these lines, although no option asks for it")
+            # A script goes on: nothing is deleted, because `rollback` brings the present version back.
+            confirm(session, "No option asks for these changes. Continue?", code=AFFECTS_WORK)
     with tempfile.TemporaryDirectory() as scratch:
         (file := Path(scratch, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
         invoke_command("apply" if update else "deploy", ["-f", str(file), *read.args])

@@ -120,15 +120,12 @@ def test_destination_and_actor_options_accept_a_machine_name(dms, machine):
     assert "no machine or site is called 'typo'" in dms("get events --actor typo", 1)
 
 
-def test_template_update_refuses_a_new_default_without_yes(dms, machine, monkeypatch, tmp_path, settings):
+def test_template_update_names_a_new_default(dms, machine, monkeypatch, tmp_path, settings):
     monkeypatch.setattr(settings, "DMS_HOME", Home(tmp_path))
     (folder := tmp_path / SITE_TEMPLATES_FOLDER).mkdir()
     text = "services: {db: {image: mine, environment: ['DATABASE=${DATABASE:-first}']}}"
     (folder / "shop.yaml").write_text(text)
     dms("site template deploy shop")
     (folder / "shop.yaml").write_text(text.replace("first", "second"))
-    refused = dms("site template deploy shop --update", 1)
-    assert "DATABASE=first" in refused and "--yes" in refused
-    assert "DATABASE=first" in Deployment.objects.get().source
-    dms("site template deploy shop --update --yes")
+    assert "the template replaces edits or earlier defaults:" in dms("site template deploy shop --update")
     assert "DATABASE=second" in Deployment.objects.get().source
