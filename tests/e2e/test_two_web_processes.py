@@ -77,7 +77,7 @@ class Web:
     def logs_in(self, name: str, password: str) -> bool:
         """Say whether the password form lets somebody in."""
         with self.http() as browser:
-            return post(browser, "/login/", username=name, password=password).status_code == 302
+            return post(browser, "/login/", login=name, password=password).status_code == 302
 
     def ready(self) -> bool:
         """Say whether it answers."""

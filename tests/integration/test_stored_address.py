@@ -52,9 +52,7 @@ def test_stored_address_applies_in_every_process_without_locking_users_out(tmp_p
         wait_for(lambda: statuses(site, "dms.example.org") == {400}, what="the end of the old host")
         password = re.search(r"password: (\S+)", site.first_output)
         assert password
-        assert (
-            sent(browser, "/login/", follow=False, username="admin", password=password[1]).status_code == 302
-        )
+        assert sent(browser, "/login/", follow=False, login="admin", password=password[1]).status_code == 302
         assert [(one.secure, one.name[:7]) for one in browser.cookies.jar] == [(True, "__Host-")] * 2
         assert (
             f"This site answers at {url}, but only"
