@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -59,7 +61,7 @@ def test_a_site_moves_to_s3_through_a_kill_and_back_into_an_empty_home(tmp_path:
         assert "uploaded" in run_printing_task(
             site, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}'
         )
-        (bundle,) = (path.name for path in site.home.glob("work/volumes/*/.files/bundles/*"))
+        (bundle,) = set(re.findall(r'"bundle": "(\w+)"', json.dumps(site.json("show", "old"))))
         site.cli("volumes", "create", "scans")
         site.cli("volumes", "sync", str(tmp_path / "scans"), "scans")
         site.cli("volumes", "publish", "scans", "--wait")
@@ -122,7 +124,8 @@ def test_the_logs_and_results_of_a_worker_node_outlive_it(tmp_path: Path) -> Non
         said = {"before": run_printing_task(host, tmp_path, "before", "/etc/hostname")}
         assert host.json("site", "storage", str(share), timeout_s=WAIT_S)["Moving"] is False
         said["after"] = run_printing_task(host, tmp_path, "after", "/etc/hostname")
-        wait_for(lambda: host.ask(STATUS)["Files"] == 4, timeout_s=WAIT_S, what="both logs and results")
+        wait_for(lambda: len(files_in(share, ".tar.")) == 2, timeout_s=WAIT_S, what="both logs")
+        wait_for(lambda: len(files_in(share, "/bundles/")) == 2, timeout_s=WAIT_S, what="both results")
         worker.cli("down")
         shutil.rmtree(worker.home)
         restart_empty(host)
@@ -130,4 +133,7 @@ def test_the_logs_and_results_of_a_worker_node_outlive_it(tmp_path: Path) -> Non
             assert log.strip() and host.cli("logs", name).stdout == log
             assert results(host, name, tmp_path / f"{name}.txt").strip() in log
         host.cli("delete", "before")
-        wait_for(lambda: len(files_in(share, ".tar.")) == 2, timeout_s=WAIT_S, what="the deletion")
+        wait_for(lambda: len(files_in(share, ".tar.")) == 1, timeout_s=WAIT_S, what="the log's deletion")
+        wait_for(
+            lambda: len(files_in(share, "/bundles/")) == 1, timeout_s=WAIT_S, what="the results' deletion"
+        )
