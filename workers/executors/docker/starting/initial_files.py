@@ -51,7 +51,8 @@ def open_container_view(engine: Engine, container: str) -> ContainerView:
     read = partial(read_container_file, engine, container)
     config = engine.client().inspect_container(container)["Config"]
     user, directory = str(config.get("User") or "0"), str(config.get("WorkingDir") or "/")
-    passwd = b"".join(read("/etc/passwd") or ())
+    # The engine takes as long to read one file as to create the container.
+    passwd = b"" if user in ("0", "root") else b"".join(read("/etc/passwd") or ())
     return ContainerView(provision.resolve_user_ids(user, passwd.decode(errors="replace")), read, directory)
 
 
