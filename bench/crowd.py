@@ -53,8 +53,8 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
 
     from deployments.models import Allocation, Deployment, Version
     from deployments.placement.bids.services.bidding import compute_demand
-    from deployments.spec.ensemble import parse_ensemble
     from deployments.spec.ensemble.document import serialize_ensemble
+    from deployments.spec.ensemble.parse import parse_ensemble
 
     config = parse_ensemble(json.dumps(tree(0))).require_ensemble()
     same = {"demand": compute_demand(config).document()}

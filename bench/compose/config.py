@@ -21,7 +21,8 @@ import yaml
 from capabilities.rules import units
 from deployments.spec.ensemble.fields.field_types import SIZES
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.translate import Translation, translate_compose
+from deployments.spec.translate.compose import translate_compose
+from deployments.spec.translate.notes import Translation
 from dmsweb.client.files.compose import make_bytes_reader, make_folder_lister, make_text_reader
 from dmsweb.client.files.uploads import Uploads
 

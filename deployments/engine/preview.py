@@ -20,7 +20,7 @@ from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
 from deployments.placement.plan.services import TrialRound
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble import compute_start_levels
+from deployments.spec.ensemble.graph import compute_start_levels
 from node.peers.selectors.names import SiteNames
 
 

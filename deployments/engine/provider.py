@@ -34,7 +34,7 @@ from deployments.rules.pins import dump_pins
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from deployments.statements.launch import RestartRefused
 from deployments.statements.requests import AskedForBy, EndedByManagingSite
 

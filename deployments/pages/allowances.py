@@ -14,9 +14,9 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.placement.bids.services.rounds import list_local_nodes
 from deployments.rules.confinement import list_missing_allowances
 from deployments.rules.reasons import ReasonLine
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.submission.compose_file import translate_if_compose
 from node.actors import invocation
 from node.allowance.rules import describe_allowance

@@ -15,13 +15,10 @@ from deployments.models import Deployment
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble.parse import build_problems_refusal
 from deployments.spec.formats.compose_names import DOTENV
-from deployments.spec.translate import (
-    Translation,
-    find_compose_service_names,
-    load_variables_quietly,
-    translate_compose,
-)
+from deployments.spec.translate.compose import find_compose_service_names, translate_compose
+from deployments.spec.translate.notes import Translation
 from deployments.spec.translate.project.name import VARIABLE, ProjectName
+from deployments.spec.translate.project.variables import load_variables_quietly
 from deployments.storage.files.project_folder import UploadedFolder
 from deployments.storage.files.services import get_upload_store
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file

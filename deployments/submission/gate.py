@@ -50,9 +50,9 @@ from deployments.rules.confinement import list_needed_allowances
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.states import TERMINAL
 from deployments.services.confinement import require_allowed_options
-from deployments.spec.ensemble import EnsembleParseResult
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.storage.dataset.selectors import require_mountable_datasets
 from deployments.storage.secret.services import add_registry_logins

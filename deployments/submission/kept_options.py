@@ -13,8 +13,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.placement.quota.services import load_account_limits
 from deployments.rules.overrides import Overrides, Setting, read_setting
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.editing import KeyPath, parse_literal_yaml, unwrap_ensemble_data
 from deployments.submission.submitted_file import SubmittedFile, edit_submitted_file, override_max_runtime
 

@@ -42,8 +42,9 @@ from deployments.rules.references import NameOwners
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.succession import lock_predecessors, record_succession
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.spec.ensemble import EnsembleParseResult, Problem
 from deployments.spec.ensemble.model import AllocationType, Ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult
+from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.spec.ensemble.standby import list_standby_data_warnings
 from deployments.statements.submission import FileWarning, KeyWithoutEffect, Submitted

@@ -14,8 +14,8 @@ from deployments.placement.quota.services import load_account_limits
 from deployments.rules.overrides import Overrides, Setting, read_setting
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.sleep import apply_sleep_defaults
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.text.editing import (
     KeyPath,
     parse_literal_yaml,

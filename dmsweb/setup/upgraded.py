@@ -31,7 +31,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.storage.image.rules import OWN
 from deployments.storage.image.selectors import list_instance_images

@@ -34,9 +34,9 @@ from deployments.rules.events import EventKind
 from deployments.selectors import describe_access_denial
 from deployments.services.succession import list_same_name_deployments, list_successor_ids
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.manifest import format_manifest_key
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.statements.access import (
     DomainNotInherited,
     PublicationEnded,

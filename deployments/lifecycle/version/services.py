@@ -19,8 +19,8 @@ from deployments.lifecycle.version.selectors import (
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.overrides import Overrides
 from deployments.rules.states import Desired
-from deployments.spec.ensemble import compute_start_levels
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.model import COMPLETED, Ensemble
 
 

@@ -16,8 +16,8 @@ from deployments.placement.consent.rules import Machines
 from deployments.rules.discards import describe_unchanged_services
 from deployments.rules.names import derive_deployment_name
 from deployments.services.succession import list_same_name_deployments
-from deployments.spec.ensemble import Problem
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.problems import Problem
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.kept_options import keep_earlier_options
 from deployments.submission.submitted_file import SubmittedFile, apply_site_defaults, override_max_runtime

@@ -14,7 +14,7 @@ from deployments.models import Deployment
 from deployments.operations.change.messages import JobLimits
 from deployments.operations.change.services import VersionChange, build_version_change, load_stored_file
 from deployments.rules.overrides import Overrides, list_edited_settings, read_setting
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.editing import (
     KeyPath,
     parse_literal_yaml,

@@ -13,8 +13,8 @@ from deployments.operations.change.scale import scale_version
 from deployments.operations.change.selectors import get_rollback_version, get_version
 from deployments.operations.change.services import VersionChange, build_version_change, load_stored_file
 from deployments.rules.states import AllocationStatus
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.model import AllocationType, Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 
 
 @dataclass(frozen=True, slots=True)

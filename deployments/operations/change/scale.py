@@ -14,9 +14,9 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Deployment, Version
 from deployments.operations.change.services import VersionChange, build_version_change
 from deployments.rules.states import UpdateState
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble
 from deployments.spec.ensemble.groups import assign_group_ranks, collect_replica_groups
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble
 from deployments.spec.ensemble.problems import suggest_close_match
 from deployments.spec.ensemble.replica_expansion import (
     adopt_running_names,

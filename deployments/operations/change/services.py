@@ -47,8 +47,8 @@ from deployments.rules import states
 from deployments.rules.overrides import Overrides
 from deployments.rules.references import NameOwners
 from deployments.services.shells import require_closed_shells
-from deployments.spec.ensemble import EnsembleParseResult
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.replica_expansion import adopt_running_names
 from deployments.storage.secret.generation import generate_missing_secrets
 from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes

@@ -20,8 +20,8 @@ from deployments.placement.price.services import check_ensemble_price, find_pric
 from deployments.rules.outcomes import Outcome
 from deployments.rules.references import NameOwners
 from deployments.selectors import deployment_get
-from deployments.spec.ensemble import EnsembleParseResult
 from deployments.spec.ensemble.document import deserialize_ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.submission.submitted_file import SubmittedFile
 from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 from node.models import Node

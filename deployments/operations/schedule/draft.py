@@ -24,9 +24,9 @@ from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import AGREE, check_ensemble_price
 from deployments.rules.names import NAME_MAX, derive_deployment_name, validate_deployment_name
 from deployments.selectors import deployment_get
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble, Timing
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.storage.dataset.selectors import pin_dataset_versions
 from deployments.storage.volume.external import require_external_volumes
 from deployments.storage.volume.network_shares import require_no_new_network_shares

@@ -37,7 +37,7 @@ from deployments.pages.tabs.header import DeploymentHeader
 from deployments.placement.consent.views import accept_posted_sites
 from deployments.rules.overrides import list_edited_settings
 from deployments.selectors import describe_access_denial, visible_to
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import (
     flash_refusals,

@@ -19,8 +19,8 @@ from deployments.access.open.claims import build_web_origin_pattern, predict_web
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
 from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.model import SLEEP_AFTER
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.editing import parse_literal_yaml, set_yaml_values, unwrap_ensemble_data
 from deployments.spec.template.compose.renderer import (
     RenderedTemplate,

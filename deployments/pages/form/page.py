@@ -26,14 +26,13 @@ from deployments.pages.form.predecessors import list_predecessor_options, previe
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.pages.rules.compose_help import COMPOSE_KEYWORDS
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.model import Timing
-from deployments.spec.ensemble.parse import has_schedule
+from deployments.spec.ensemble.parse import has_schedule, parse_ensemble
 from deployments.spec.template.folder import fetch_template_folder
 from deployments.spec.template.library import FIRST, JOB, list_catalogue_cards
 from deployments.spec.template.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
-from deployments.spec.translate import find_compose_service_names
+from deployments.spec.translate.compose import find_compose_service_names
 from deployments.storage.dataset.selectors import iter_dataset_mounts
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.volume.selectors import list_mountable_volumes

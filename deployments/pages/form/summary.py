@@ -29,7 +29,8 @@ from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.placement.plan.services import PlacementPlan, plan_placement
 from deployments.placement.services.choice import parse_bid_price
 from deployments.rules.reasons import describe_reason
-from deployments.spec.ensemble import Problem, parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.storage.secret.rules.generated import is_generated_secret
 from deployments.storage.secret.selectors import load_usable_secrets

@@ -56,8 +56,8 @@ from deployments.placement.consent.views import accept_posted_sites
 from deployments.rules import states
 from deployments.rules.overrides import Setting
 from deployments.selectors import visible_to
-from deployments.spec.ensemble import EnsembleParseResult, Problem, parse_ensemble
-from deployments.spec.ensemble.parse import has_schedule
+from deployments.spec.ensemble.parse import EnsembleParseResult, has_schedule, parse_ensemble
+from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.spec.template.rules import FOLDER
 from deployments.spec.translate.allowance_notes import merge_allowance_notes

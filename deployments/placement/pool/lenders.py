@@ -24,7 +24,7 @@ from deployments.placement.bids.services.alternatives import CAPACITY_CHECKS
 from deployments.placement.bids.services.rounds import select_sites_for_bids
 from deployments.placement.plan.services import request_preview_bids, send_bid_request
 from deployments.placement.pool.messages import PoolGpus, PoolMachine, PoolSite
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from node.capability.rules.money import InvalidSettingError, Rates
 from node.models import Peer
 from node.peers.selectors.live_status import map_peer_connections

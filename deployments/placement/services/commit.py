@@ -38,7 +38,7 @@ from deployments.rules import states
 from deployments.rules.ports import close_ports
 from deployments.rules.runtime import compute_runtime_limits
 from deployments.rules.states import Desired, Resume
-from deployments.spec.ensemble import compute_start_levels
+from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.manifest import format_allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort

@@ -21,7 +21,7 @@ from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 if TYPE_CHECKING:
-    from deployments.spec.translate import ProjectOutline
+    from deployments.spec.translate.compose import ProjectOutline
 
 PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64

@@ -11,7 +11,8 @@ import click
 from deployments.rules.names import NAME_MAX, derive_deployment_name
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.answers import Doubt
-from deployments.spec.translate import ProjectOutline, Translation
+from deployments.spec.translate.compose import ProjectOutline
+from deployments.spec.translate.notes import Translation
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import get_project_options
 from dmsweb.cli.files.folder_option import include_option

@@ -8,7 +8,7 @@ import click
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.translate import Translation
+from deployments.spec.translate.notes import Translation
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client.files.compose import ComposeFiles

@@ -9,7 +9,7 @@ import click
 from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_allocation_secrets
-from deployments.spec.translate import Translation
+from deployments.spec.translate.notes import Translation
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.source import SourceOptions, file_arguments, read_source, source_options

@@ -13,17 +13,15 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import DOTENV, NAMES, OVERRIDES
-from deployments.spec.translate import (
-    FolderLister,
+from deployments.spec.translate.compose import (
+    SERVICE_PROFILE_PREFIX,
     ProjectOutline,
-    TextFileReader,
-    Translation,
-    load_variables_quietly,
     read_project_outline,
     translate_compose,
 )
-from deployments.spec.translate.compose import SERVICE_PROFILE_PREFIX
+from deployments.spec.translate.notes import FolderLister, TextFileReader, Translation
 from deployments.spec.translate.project.name import VARIABLE as NAME_VARIABLE
+from deployments.spec.translate.project.variables import load_variables_quietly
 from dmsweb.client.files.uploads import Uploads
 
 STREAM = "-"

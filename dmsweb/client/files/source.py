@@ -11,8 +11,9 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.answers import Doubt
-from deployments.spec.translate import Translation, find_compose_service_names
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
+from deployments.spec.translate.compose import find_compose_service_names
+from deployments.spec.translate.notes import Translation
 from dmsweb.client.files.compose import ComposeFiles, read_compose
 from dmsweb.client.files.ensemble_file import read_valid_ensemble_text, report_ensemble_warnings
 from dmsweb.client.files.uploads import Uploads

@@ -6,7 +6,7 @@ import hashlib
 import posixpath
 from typing import Any, ClassVar
 
-from deployments.spec.translate import Translation
+from deployments.spec.translate.notes import Translation
 
 # A usual value of each member. Where the page says `differs`, it is one that makes a difference.
 SERVICE = {

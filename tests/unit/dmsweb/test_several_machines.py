@@ -11,7 +11,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Deployment
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from dmsweb.pages.templatetags.dms import advice
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding

@@ -31,7 +31,7 @@ from deployments.spec.template.compose.variables import (
     scan_template_variables,
 )
 from deployments.spec.template.rules import Kind, Template, build_value_refusal, render_field_value
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.project import name as project_name
 from deployments.spec.translate.project.interpolation import (
     InterpolationError,

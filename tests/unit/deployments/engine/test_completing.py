@@ -9,7 +9,7 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from node.models import Reservation
 from tests.support.deployments import factories
 

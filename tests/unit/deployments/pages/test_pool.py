@@ -11,7 +11,7 @@ from deployments.models import Deployment
 from deployments.placement.bids.rules.signed import BidTerms, GpuKind
 from deployments.placement.bids.services.bid_terms import count_gpu_kinds
 from deployments.placement.pool import lenders
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.accounts.services import create_user
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse

@@ -15,12 +15,12 @@ from deployments.engine.advance import deployment_advance
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.manifest import build_allocation_manifest
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.parts import build_address_variables
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from node.machine.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
 from tests.support.deployments import factories

@@ -36,8 +36,8 @@ from deployments.remote.services.reports import (
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.services.stop import stop_overdue_deployments
-from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.storage.files.behaviors import allocation_results_version
 from node.actors.registry import Call

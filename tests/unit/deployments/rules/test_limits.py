@@ -8,8 +8,8 @@ import pytest
 
 from deployments.placement.bids.rules.request import to_ledger_resources
 from deployments.rules.limits import choose_overusers_to_stop, compute_resource_limits
-from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from node.machine.rules.resources import Resources
 from tests.support.deployments import factories
 

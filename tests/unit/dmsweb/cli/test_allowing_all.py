@@ -13,8 +13,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.placement.plan.services import plan_placement
-from deployments.spec.translate import translate_compose
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
+from deployments.spec.translate.compose import translate_compose
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.allowance.rules import (

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.main import run
 from dmsweb.client import Client, single_task, task_preparation
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun

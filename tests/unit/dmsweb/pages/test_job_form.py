@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.client.single_task import DISK, SingleTask, render_valid_ensemble
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE

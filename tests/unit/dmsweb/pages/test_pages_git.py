@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from deployments.access.worker_interfaces import WORKER_INTERFACES
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from tests.support.git_server import run_git, serve_repositories
 from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore

@@ -14,7 +14,8 @@ from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
 from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.spec.translate import compose_fields, translate_compose
+from deployments.spec.translate import compose_fields
+from deployments.spec.translate.compose import translate_compose
 from deployments.statements.failures import ServiceFailed, build_end_cause
 from deployments.statements.requests import DeploymentStartRequested
 from deployments.statements.status import Stopping

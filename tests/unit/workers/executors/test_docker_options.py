@@ -9,8 +9,8 @@ import pytest
 from deployments.lifecycle.rights.rules import DROPPED_CAPABILITIES
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.rules.confinement import list_execution_violations
-from deployments.spec.ensemble import parse_ensemble
-from deployments.spec.translate import translate_compose
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.translate.compose import translate_compose
 from node.allowance.rules import ALLOWANCES
 from tests.support.executors.docker_requests import AROUND, make_request
 from workers.executors.docker.rules import container, state

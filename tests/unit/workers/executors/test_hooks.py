@@ -11,7 +11,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
 from tests.support.executors.docker_requests import make_request
 from workers.executors.docker.hooks.journal import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal

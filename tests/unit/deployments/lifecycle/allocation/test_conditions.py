@@ -17,7 +17,7 @@ from deployments.rules import states
 from deployments.rules.versions import build_desired_allocations
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.statements.requests import StopRequested
 from tests.support import reports
 from tests.support.deployments import factories

@@ -106,7 +106,7 @@ def test_commit_of_an_earlier_bid_is_refused_once_the_node_drains(node, root) ->
 
 
 def _spec() -> Any:
-    from deployments.spec.ensemble import parse_ensemble_document
+    from deployments.spec.ensemble.parse import parse_ensemble_document
 
     tree = factories.make_ensemble({"one": factories.make_allocation()})
     return parse_ensemble_document({"V1": tree}).require_ensemble().allocations["one"].resources

@@ -7,7 +7,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.spec.ensemble.model import NETWORK_VOLUMES
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.scene import Scene
 from tests.support.deployments.updates import run_until_settled
 

@@ -15,10 +15,10 @@ from deployments.pages.rules.settings import (
     write_service_settings,
 )
 from deployments.pages.rules.text_diff import GONE, NEW, SAME, compute_text_difference, merge_three_way
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.editing import parse_literal_yaml
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.slow

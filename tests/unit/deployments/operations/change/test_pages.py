@@ -10,7 +10,7 @@ from django.test import Client
 from django.utils import timezone
 
 from deployments.models import Part
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
 from tests.support.deployments import factories

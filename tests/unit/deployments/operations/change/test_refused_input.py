@@ -10,7 +10,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Schedule
 from deployments.operations.schedule.checks import build_run_submission
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
 from dmsweb.setup.upgraded import SIGNS

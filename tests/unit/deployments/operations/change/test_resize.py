@@ -11,7 +11,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation
 from deployments.services.stop import stop_overdue_deployments
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.client.single_task import SingleTask, render_valid_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_shop_ensemble

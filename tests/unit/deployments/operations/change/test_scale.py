@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.translate import translate_compose
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
 pytestmark = pytest.mark.slow

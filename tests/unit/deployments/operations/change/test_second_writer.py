@@ -8,7 +8,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from dmsweb.setup.upgraded import SIGNS
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 

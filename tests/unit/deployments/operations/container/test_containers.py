@@ -20,7 +20,7 @@ from deployments.operations.container.rules import (
     build_single_allocation_id,
     derive_container_name,
 )
-from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.machine.services.hardware import record_external_containers

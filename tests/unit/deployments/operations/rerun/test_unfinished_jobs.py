@@ -11,7 +11,7 @@ from django.urls import reverse
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.selectors import deployment_get
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from dmsweb.accounts.models import User
 from dmsweb.client.single_task import SingleTask, render_valid_ensemble

@@ -17,8 +17,8 @@ from deployments.lifecycle.allocation.services.assignments import list_node_assi
 from deployments.lifecycle.allocation.services.names import resolve_drain_period_s
 from deployments.operations.scaling.services import autoscale_deployment
 from deployments.rules.sleep import InstanceActivity
-from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.capability.rules.preferences import GUEST_HOURS
 from tests.support.deployments import factories

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from capabilities.config.numbers import NUMBERS
 from deployments.operations.schedule.rules import compute_due_runs
-from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
-from deployments.spec.translate import translate_compose
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.schedules import make_nightly_ensemble
 
 FIRST = datetime(2027, 1, 1, tzinfo=UTC)

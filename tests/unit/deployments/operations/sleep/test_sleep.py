@@ -34,7 +34,7 @@ from deployments.pages.form.draft import find_form_draft, start_draft
 from deployments.pages.listing import load_deployment_listing
 from deployments.rules.sleep import InstanceActivity, is_busy
 from deployments.services.stop import request_deployment_stop
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.statements.requests import StopRequested
 from deployments.submission.submitted_file import apply_site_defaults
 from node.actors.invocation import invoke

@@ -12,7 +12,7 @@ from deployments.entry.api.allocations import AllocationSerializer
 from deployments.models import Allocation, Bid
 from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services.bidding import offers
-from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
 from node.models import Node
 from tests.support.deployments import factories

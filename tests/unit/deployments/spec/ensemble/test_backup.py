@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import AllocationType, BackupSpec
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.storage.backup.databases import choose_backup_spec
 from tests.support.deployments import factories
 

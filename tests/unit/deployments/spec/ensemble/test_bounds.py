@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import Numbers
-from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.loader import load_yaml_tree
 from deployments.spec.ensemble.text.source import read_source_file

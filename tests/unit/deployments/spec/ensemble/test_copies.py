@@ -10,15 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble import Ensemble, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.model import EdgeSpec
+from deployments.spec.ensemble.model import EdgeSpec, Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.replica_expansion import (
     adopt_running_names,
     group_by_service,
     list_spread_node_groups,
 )
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments import factories
 
 pytestmark = pytest.mark.slow

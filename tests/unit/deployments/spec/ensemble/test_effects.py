@@ -11,7 +11,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.schema import ensemble_schema
 from deployments.spec.ensemble.unsupported_fields import IGNORED_FIELDS
 from deployments.submission.submitted_file import parse_submitted_file

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.rules.cuda import find_declared_cuda
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 

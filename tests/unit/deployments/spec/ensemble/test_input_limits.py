@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import limits, parse_ensemble
+from deployments.spec.ensemble import limits
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.compose.form import build_compose_template
 from deployments.spec.template.compose.renderer import assess_template
 from deployments.spec.template.services import FILES_MAX
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 from workers.executors.docker.rules.dockerfile import DockerfileError, list_required_stages, parse_stages

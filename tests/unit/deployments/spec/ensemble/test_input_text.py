@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
 from deployments.operations.container.rules import build_container_ensemble
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import extract_template_values, render_template
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from dmsweb.client.files.compose import FILES_MAX, make_folder_lister, translate_compose_files
 from dmsweb.client.single_task import SingleTask, dump_escaped_ensemble, resolve_env_options
 from tests.support.placeholders import resolve_text

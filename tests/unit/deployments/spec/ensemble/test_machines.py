@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.workload.model import Workload
 
 DIGEST = "ab" * 32

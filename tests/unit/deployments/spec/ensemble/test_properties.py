@@ -8,14 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from capabilities.rules import units
-from deployments.spec.ensemble import (
-    DependencyCycleError,
-    compute_start_levels,
-    parse_ensemble_document,
-)
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
-from deployments.spec.ensemble.graph import compute_graph_levels
+from deployments.spec.ensemble.graph import DependencyCycleError, compute_graph_levels, compute_start_levels
 from deployments.spec.ensemble.model import READY_WHEN
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from tests.support.examples import count_examples
 
 NAMES = st.from_regex(r"[a-z]([a-z0-9-]{0,6}[a-z0-9])?", fullmatch=True)

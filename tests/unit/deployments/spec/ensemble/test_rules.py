@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import compute_start_levels, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.fields.endpoint import HealthEndpoint, list_own_host_names, parse_http_endpoint
+from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.manifest import build_allocation_manifest, format_allocation_id
 from deployments.spec.ensemble.model import HealthcheckSpec, RestartSpec
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from tests.support.deployments import factories
 
 BASE: dict[str, Any] = {

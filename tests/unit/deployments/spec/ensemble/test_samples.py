@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.spec.template.rules import MARK
 

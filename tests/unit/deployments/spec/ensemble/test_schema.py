@@ -7,10 +7,11 @@ import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from deployments.placement.matching.cost import WEIGHTS
-from deployments.spec.ensemble import model, parse_ensemble
+from deployments.spec.ensemble import model
 from deployments.spec.ensemble.fields import resources
 from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.parse import ROOT as ROOT_SHAPE
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.schema import ensemble_schema
 from deployments.spec.ensemble.text.loader import load_yaml_tree

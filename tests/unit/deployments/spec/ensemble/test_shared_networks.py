@@ -9,8 +9,8 @@ import pytest
 
 from deployments.lifecycle.allocation.rules.recovery import decide_restart
 from deployments.placement.bids.rules.request import CONTAINER_OPTIONS, RequestedEnsemble
-from deployments.spec.ensemble import parse_ensemble_document
-from deployments.spec.translate import translate_compose
+from deployments.spec.ensemble.parse import parse_ensemble_document
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments import factories
 
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.fields.updates import RollbackSpec
 from deployments.spec.ensemble.model import UpdateSpec
-from deployments.spec.translate import translate_compose
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble_document
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments import factories
 
 WRITTEN = {

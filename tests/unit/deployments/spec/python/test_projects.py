@@ -13,7 +13,7 @@ from packaging.specifiers import SpecifierSet
 from poetry.core.constraints.version import Version, parse_constraint
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.python.dependencies import find_folder_dependencies
 from deployments.spec.python.images import choose_python_image
 from deployments.spec.python.poetry import format_specifier, list_poetry_requirements

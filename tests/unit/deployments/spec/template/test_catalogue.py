@@ -15,7 +15,7 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Access, Deployment, Secret, WebAddress
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.compose.renderer import assess_template
 from deployments.spec.template.compose.variables import scan_template_variables
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER, find_template

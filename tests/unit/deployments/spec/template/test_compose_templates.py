@@ -17,8 +17,9 @@ from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import AddressClaim
-from deployments.spec.ensemble import limits, parse_ensemble, secrets
+from deployments.spec.ensemble import limits, secrets
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.editing import parse_literal_yaml
 from deployments.spec.ensemble.text.placeholders import protect_secret_references
 from deployments.spec.template.compose.commands import wrap_in_shell

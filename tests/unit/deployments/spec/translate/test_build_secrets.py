@@ -7,7 +7,7 @@ from typing import ClassVar
 from deployments.operations.change.rules.fields import diff_fields
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.spec.ensemble.secrets import decode_build_secrets, inject_secrets, list_workload_secrets
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.storage.image.rules import derive_image_name
 from tests.support.deployments.compose_translation import FakeSources, get_allocation_spec
 

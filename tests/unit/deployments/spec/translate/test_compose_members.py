@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.translate import Translation, translate_compose
+from deployments.spec.translate.compose import translate_compose
+from deployments.spec.translate.notes import Translation
 from deployments.spec.translate.project.path_patterns import SILENT, generalize_path
 from dmsweb.client.files.compose import translate_compose_files
 from dmsweb.client.files.uploads import Uploads

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.translate import Translation, find_compose_service_names, translate_compose
+from deployments.spec.translate.compose import find_compose_service_names, translate_compose
+from deployments.spec.translate.notes import Translation
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv, read_raw_env_file
 
 

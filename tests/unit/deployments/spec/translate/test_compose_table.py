@@ -8,7 +8,8 @@ import re
 import pytest
 import yaml
 
-from deployments.spec.translate import compose_fields, translate_compose
+from deployments.spec.translate import compose_fields
+from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.compose_translation import SERVICE
 from tests.support.require import ROOT
 

@@ -19,9 +19,9 @@ from deployments.operations.run.rules import OneOffCommand, build_one_off_ensemb
 from deployments.placement.bids.rules.request import FEATURES, _iter_features
 from deployments.rules.ports import PortBinding
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
 
 Tree = dict[str, Any]

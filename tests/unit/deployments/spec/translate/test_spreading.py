@@ -7,12 +7,12 @@ import random
 import pytest
 
 from deployments.placement.bids.rules.request import PRIVATE_NETWORK, RequestedEnsemble
-from deployments.spec.ensemble import parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parse import parse_ensemble_document
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.ensemble.replica_expansion import list_spread_node_groups
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 
 SPREAD = "x-dms: {spread: true}\n"
 

@@ -12,8 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.spec.ensemble import parse_ensemble
-from deployments.spec.translate import Translation, translate_compose
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.translate.compose import translate_compose
+from deployments.spec.translate.notes import Translation
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
 from dmsweb.client.files.compose import translate_compose_files

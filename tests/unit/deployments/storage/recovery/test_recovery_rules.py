@@ -10,10 +10,10 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble_document
 from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.storage.recovery.rules import (
     build_lost_volume_name,
     compute_recovery_retry_at,

@@ -14,7 +14,7 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationSecrets, Deployment, DeploymentEvent, Secret, Sharing
 from deployments.rules import states
-from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.storage.secret.issued_values import issue_instance_secrets
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token

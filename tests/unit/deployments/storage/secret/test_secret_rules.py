@@ -13,11 +13,11 @@ from capabilities.key.rules.sealing import decrypt_sealed_box, encrypt_for_key
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.text import LogPiece
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.secrets import inject_secrets, list_workload_secrets
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.storage.secret.rules.masking import (
     SecretMasks,
     build_secret_placeholders,

@@ -16,7 +16,7 @@ from deployments.models import Allocation, Deployment
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.names import VOLUME
-from deployments.spec.translate import translate_compose
+from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.storage.mounts import derive_unique_volume_name
 from deployments.statements.requests import StopRequested
 from deployments.storage.volume.descriptions import describe_volumes
