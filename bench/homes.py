@@ -11,6 +11,7 @@ from pathlib import Path
 
 from bench.site import BenchSite
 from dmsweb.testbed import bed, site
+from dmsweb.testbed.rules.links import LinkConditions, list_all_pairs
 from dmsweb.testbed.rules.plan import MachineLayout, parse_homes
 from dmsweb.testbed.shell import build_netns_prefix, run_program
 from dmsweb.testbed.state import BedState
@@ -20,9 +21,9 @@ from tests.support.namespaces import Namespace
 class HomeSite(BenchSite):
     """A running site in a home. Its commands run on its machine; other requests need `namespace.entered()`."""
 
-    def __init__(self, machine: MachineLayout, code: Path | None) -> None:
-        super().__init__(machine.home, code)
-        self.machine, self.namespace = machine, Namespace(machine.netns)
+    def __init__(self, testbed: BedState, machine: MachineLayout) -> None:
+        super().__init__(machine.home, testbed.find_release(machine))
+        self.testbed, self.machine, self.namespace = testbed, machine, Namespace(machine.netns)
 
     def build_command(self, arguments: tuple[str, ...]) -> tuple[list[str], Mapping[str, str]]:
         """Return the command line and the environment of `./dms ARGUMENTS` on the site's machine."""
@@ -55,9 +56,16 @@ def start_homes(
         try:
             if rate_mbit:
                 _limit_rate(state, rate_mbit)
-            yield [HomeSite(machine, state.find_release(machine)) for machine in state.plan.sites]
+            yield [HomeSite(state, machine) for machine in state.plan.sites]
         finally:
             bed.remove_testbed(Path(name))
+
+
+def slow_down_lines(state: BedState, *, delay_ms: float, rate_mbit: int) -> None:
+    """Delay and limit the lines of homes that have started without limits, to receive much data first."""
+    pairs = list_all_pairs(machine.name for machine in state.plan.sites)
+    bed.apply_links(state, LinkConditions().with_delay(pairs, delay_ms))
+    _limit_rate(state, rate_mbit)
 
 
 def _limit_rate(state: BedState, rate_mbit: int) -> None:

@@ -1,18 +1,26 @@
-"""Measures two things in turns, so that both meet the same machine."""
+"""Measures things in turns, so that all meet the same machine."""
 
 from __future__ import annotations
 
 import statistics
 import sys
 from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+Sample = TypeVar("Sample")
 
 
-def in_turns(rounds: int, ways: Mapping[str, Callable[[], float]]) -> tuple[float, float]:
-    """Return the median of both ways. They begin alternately, because the second finds the engine still busy."""
-    taken: dict[str, list[float]] = {name: [] for name in ways}
+def take_turns(rounds: int, ways: Mapping[str, Callable[[], Sample]]) -> list[list[Sample]]:
+    """Return the samples of each way. The order alternates, because a later way finds the engine still busy."""
+    taken: dict[str, list[Sample]] = {name: [] for name in ways}
     for number in range(rounds):
         for name in reversed(taken) if number % 2 else taken:
             taken[name].append(ways[name]())
             print(f"{name}: {taken[name][-1]:.2f}", file=sys.stderr, flush=True)
-    first, second = map(statistics.median, taken.values())
+    return list(taken.values())
+
+
+def in_turns(rounds: int, ways: Mapping[str, Callable[[], float]]) -> tuple[float, float]:
+    """Return the median of both ways."""
+    first, second = map(statistics.median, take_turns(rounds, ways))
     return first, second

@@ -1,0 +1,220 @@
+"""`dms run train.py` after a one-line edit: the time to its first line, and to the prompt with the results back.
+
+    figure            project and machine                      compared with
+    loop-own          500 files, own machine                   the floor: rsync, `docker run`, rsync back
+    loop-own-files    5,000 files                              500 files
+    loop-own-data     500 files and 2 GB                       500 files
+    loop-home         500 files, another home                  the same three commands over ssh, on that line
+    loop-home-files   5,000 files                              500 files
+    loop-home-data    500 files and 2 GB                       500 files
+    loop-offline      500 files, a pool with an offline site   a second laptop, whose pool lacks that site
+
+The ways of a figure run in turns, after a first run that sends the files and installs one small package. The line
+between homes has 50 Mbit/s and a round trip of 40 ms. The goal there is against ssh with its defaults, which connects
+anew for each of the three commands. The rows `-shared-ssh` compare with one connection that stays open (ControlMaster).
+
+It needs root. `DMS_BENCH_FIGURES=loop-own,loop-home` measures only those figures, `DMS_BENCH_LOOP_MIB` sets the size of
+the data, and `DMS_BENCH_ROUNDS` the number of turns. With `--release`, the sites run that commit.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+import traceback
+import zipfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+from bench.homes import HomeSite, slow_down_lines, start_homes
+from bench.loop.packages import offer_machine, serve_index
+from bench.loop.project import Project, Timing
+from bench.loop.ways import ByHand, time_dms_run
+from bench.nomad import chosen
+from bench.result import Result
+from bench.transfer import HOME_RATE_MBIT, HOME_ROUND_TRIP_MS
+from bench.turns import take_turns
+from bench.work import _sshd
+from dmsweb.testbed.rules.plan import INTERNET
+from dmsweb.testbed.site import kill_machine
+from tests.support.namespaces import Namespace
+from tests.support.python_jobs import write_wheel
+
+ROUNDS = int(os.environ.get("DMS_BENCH_ROUNDS", "7"))
+DATA_MIB = int(os.environ.get("DMS_BENCH_LOOP_MIB", "1920"))
+DISK_MIB = 8192 + 8 * DATA_MIB
+FLOOR_BAR, HOME_BAR, LARGE_BAR, OFFLINE_BAR = 2, 1, 1.5, 1.1
+PACKAGE = "alpha"
+# The number of modules, and the MiB of data.
+SIZES = {"small": (500, 0), "files": (5000, 0), "data": (500, DATA_MIB)}
+OWN_FIGURES = ("loop-own", "loop-own-files", "loop-own-data")
+HOME_FIGURES = ("loop-home", "loop-home-files", "loop-home-data", "loop-offline")
+
+
+class LoopBench:
+    """The files of one run of the bench, and its results so far."""
+
+    def __init__(self, folder: Path, figures: Sequence[str]) -> None:
+        self.folder, self.figures = folder, figures
+        self.wheels, self.packages = folder / "wheels", folder / "packages"
+        self.results: list[Result] = []
+        with zipfile.ZipFile(write_wheel(self.wheels, PACKAGE, "1.0")) as wheel:
+            wheel.extractall(self.packages)
+
+    def provide_project(self, size: str) -> Project:
+        """Return the project of one of the `SIZES`, and write it at the first call."""
+        project = Project(self.folder / size, f"import {PACKAGE}")
+        if not project.folder.exists():
+            modules, data_mib = SIZES[size]
+            project.write_files([PACKAGE], modules=modules, data_mib=data_mib)
+        return project
+
+    @contextmanager
+    def start_homes(self, kinds: str) -> Iterator[list[HomeSite]]:
+        """Give a site in each kind of home, with the index on their internet."""
+        release = os.environ.get("DMS_BENCH_RELEASE", "")
+        with (
+            start_homes(kinds, release=release, older=len(kinds.split(",")) if release else 0) as sites,
+            serve_index(self.wheels, Namespace(sites[0].testbed.plan.hub), INTERNET),
+        ):
+            yield sites
+
+    @contextmanager
+    def survive_failure(self, name: str) -> Iterator[None]:
+        """Turn an error into a failed row, so that the other rows are kept."""
+        try:
+            yield
+        except Exception:  # noqa: BLE001
+            traceback.print_exc()
+            self.results.append(Result(f"{name}-broken", 0, 0, "s", passed=False))
+
+    def measure(self, figure: str, measure: Callable[[str], Sequence[Result]]) -> None:
+        """Add the rows of a figure, if it is chosen."""
+        if figure in self.figures:
+            print(f"measuring {figure}", file=sys.stderr, flush=True)
+            with self.survive_failure(figure):
+                for result in measure(figure):
+                    print(f"{result.name}: {result.ours:.3f} against {result.floor:.3f} s", file=sys.stderr)
+                    self.results.append(result)
+
+
+def _time_in_turns(ways: Mapping[str, Callable[[], Timing]]) -> list[Timing]:
+    """Return the medians of each way, without its first run."""
+    for way in ways.values():
+        way()
+    os.sync()
+    return [Timing.compute_median(timings) for timings in take_turns(ROUNDS, ways)]
+
+
+def _compare(
+    name: str,
+    ours: Timing,
+    theirs: Timing,
+    *,
+    first_line_bar: float | None = None,
+    prompt_bar: float | None = None,
+) -> list[Result]:
+    rows = (
+        (first_line_bar, f"{name}-first-line", ours.first_line_s, theirs.first_line_s),
+        (prompt_bar, f"{name}-prompt", ours.prompt_s, theirs.prompt_s),
+    )
+    return [
+        Result.at_most(bar, row, *times, "s") if bar else Result(row, *times, "s")
+        for bar, row, *times in rows
+    ]
+
+
+def _compare_with_floor(bench: LoopBench, laptop: HomeSite, figure: str) -> list[Result]:
+    project, floor = bench.provide_project("small"), ByHand(laptop, laptop, bench.packages)
+    ways = {"dms": partial(time_dms_run, laptop, project), "floor": partial(floor.time_run, project)}
+    return _compare(figure, *_time_in_turns(ways), prompt_bar=FLOOR_BAR)
+
+
+def _compare_with_small_project(bench: LoopBench, laptop: HomeSite, size: str, figure: str) -> list[Result]:
+    ways = {name: partial(time_dms_run, laptop, bench.provide_project(name)) for name in (size, "small")}
+    return _compare(figure, *_time_in_turns(ways), first_line_bar=LARGE_BAR, prompt_bar=LARGE_BAR)
+
+
+def _compare_with_ssh(bench: LoopBench, laptop: HomeSite, lender: HomeSite, figure: str) -> list[Result]:
+    project, config = bench.provide_project("small"), bench.folder / "ssh-config"
+    plain = f"ssh -F {config} -o LogLevel=ERROR"
+    shared = f"{plain} -o ControlMaster=auto -o ControlPath={bench.folder}/ssh -o ControlPersist=60"
+    with ExitStack() as stack:
+        with lender.namespace.entered():
+            config.write_text(stack.enter_context(_sshd(bench.folder, lender.machine.address)))
+        ours, plain_ssh, shared_ssh = _time_in_turns(
+            {
+                "dms": partial(time_dms_run, laptop, project),
+                "ssh": partial(ByHand(laptop, lender, bench.packages, plain).time_run, project),
+                "shared ssh": partial(ByHand(laptop, lender, bench.packages, shared).time_run, project),
+            }
+        )
+    return [
+        *_compare(figure, ours, plain_ssh, first_line_bar=HOME_BAR, prompt_bar=HOME_BAR),
+        *_compare(f"{figure}-shared-ssh", ours, shared_ssh),
+    ]
+
+
+def _compare_with_whole_pool(bench: LoopBench, sites: Sequence[HomeSite], figure: str) -> list[Result]:
+    """Cut the power of a site that only the second laptop knows. The run right after that has a row of its own."""
+    laptop, lender, second_laptop, member = sites
+    project = bench.provide_project("small")
+    lender.pool_with(second_laptop, "--connect", "direct")
+    time_dms_run(second_laptop, project)
+    member.cli("machines", "onboard", "--no-gpu")
+    member.pool_with(second_laptop, "--connect", "direct")
+    kill_machine(member.machine)
+    first = time_dms_run(second_laptop, project)
+    ours, usual = _time_in_turns(
+        {
+            "one offline": partial(time_dms_run, second_laptop, project),
+            "all online": partial(time_dms_run, laptop, project),
+        }
+    )
+    return [
+        *_compare(figure, ours, usual, first_line_bar=OFFLINE_BAR, prompt_bar=OFFLINE_BAR),
+        *_compare(f"{figure}-just-now", first, usual),
+    ]
+
+
+def _measure_on_own_machine(bench: LoopBench) -> None:
+    with bench.start_homes("nat") as (laptop,):
+        offer_machine(laptop, DISK_MIB)
+        bench.measure("loop-own", partial(_compare_with_floor, bench, laptop))
+        for size in ("files", "data"):
+            bench.measure(f"loop-own-{size}", partial(_compare_with_small_project, bench, laptop, size))
+
+
+def _measure_in_another_home(bench: LoopBench) -> None:
+    # Lenders have a public address, for the sake of sshd and of a connection without a relay.
+    kinds = "nat,public,nat,public" if "loop-offline" in bench.figures else "nat,public"
+    with bench.start_homes(kinds) as sites:
+        laptop, lender = sites[:2]
+        offer_machine(lender, DISK_MIB)
+        lender.pool_with(laptop, "--connect", "direct")
+        if "loop-home-data" in bench.figures:
+            with bench.survive_failure("loop-home-data"):  # the slow line would need six minutes for this
+                time_dms_run(laptop, bench.provide_project("data"))
+        slow_down_lines(laptop.testbed, delay_ms=HOME_ROUND_TRIP_MS / 2, rate_mbit=HOME_RATE_MBIT)
+        bench.measure("loop-home", partial(_compare_with_ssh, bench, laptop, lender))
+        bench.measure("loop-offline", partial(_compare_with_whole_pool, bench, sites))
+        for size in ("files", "data"):
+            bench.measure(f"loop-home-{size}", partial(_compare_with_small_project, bench, laptop, size))
+
+
+def run() -> list[Result]:
+    """Measure the chosen figures, in one test-bed for the own machine and in one for several homes."""
+    figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""), (*OWN_FIGURES, *HOME_FIGURES))
+    with tempfile.TemporaryDirectory(prefix="dms-bench-loop-") as name:
+        bench = LoopBench(Path(name), figures)
+        for group, measure in (
+            (OWN_FIGURES, _measure_on_own_machine),
+            (HOME_FIGURES, _measure_in_another_home),
+        ):
+            if set(group) & set(figures):
+                with bench.survive_failure(group[0]):
+                    measure(bench)
+    return bench.results

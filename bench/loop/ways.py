@@ -1,0 +1,57 @@
+"""Runs a project with dmsweb, and by hand with rsync and Docker."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.homes import HomeSite
+from bench.loop.packages import IMAGE
+from bench.loop.project import Project, Timing
+from bench.site import BenchSite
+from bench.work import FLOOR
+from dmsweb.testbed.site import build_home_environment
+
+
+def time_dms_run(laptop: HomeSite, project: Project) -> Timing:
+    """Type `dms run train.py`, without the programs with which a test-bed enters a machine."""
+    command, _ = BenchSite.build_command(laptop, ("run", "train.py"))
+    with laptop.namespace.entered():
+        return project.time_run(
+            command, build_home_environment(laptop.machine, laptop.code), project.folder / "out"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ByHand:
+    """rsync, `docker run` with the engine of `machine`, and rsync back. `ssh` is the command that reaches it, if any.
+
+    `packages` has the project's packages, installed already.
+    """
+
+    laptop: HomeSite
+    machine: HomeSite
+    packages: Path
+    ssh: str = ""
+
+    def time_run(self, project: Project) -> Timing:
+        """Type the three commands in one line."""
+        copy, results = (project.folder.with_suffix(suffix) for suffix in (".copy", ".results"))
+        remote = f"{FLOOR}:{copy}" if self.ssh else str(copy)
+        # By default, rsync would miss an edit that keeps the size and falls into the same second.
+        rsync = ["rsync", "-a", "--modify-window=-1", *(("-e", self.ssh) if self.ssh else ())]
+        docker = [
+            *((*shlex.split(self.ssh), FLOOR) if self.ssh else ()),
+            *("docker", f"--host=unix://{self.machine.machine.socket}", "run", "--rm", "--workdir=/work"),
+            *(f"--volume={copy}:/work", f"--volume={self.packages}:/packages", "--env=PYTHONPATH=/packages"),
+            *(IMAGE.official, "python3", "train.py"),
+        ]
+        commands = (
+            [*rsync, "--delete", "--exclude=/out", "./", remote],
+            docker,
+            [*rsync, f"{remote}/out/", str(results)],
+        )
+        with self.laptop.namespace.entered():
+            return project.time_run(("sh", "-c", " && ".join(map(shlex.join, commands))), os.environ, results)
