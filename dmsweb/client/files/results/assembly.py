@@ -1,9 +1,9 @@
 """Builds the files of a manifest in a staging area. Only the chunks that this machine lacks are requested.
 
-1. Make each folder and file. An unchanged local file is linked, and one of an interrupted download is continued.
+1. Make each folder and large file. An unchanged local file is linked, and one of an interrupted download is continued.
 2. Fill the gaps from local files: those at the same paths, and then other results of earlier downloads.
-3. Request the remaining chunks, each once.
-4. Set modes and times. The links come last, so that nothing is written through one.
+3. Request the remaining chunks, each once. A small file is made and finished in one step, when its content is here.
+4. Finish the large files. The links come last, so that nothing is written through one.
 """
 
 from __future__ import annotations
@@ -17,13 +17,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
-    FILE,
     FOLDER,
     LINK,
     ROOT,
@@ -43,14 +42,17 @@ from workers.storage.browse.unpacker import require_spare_disk
 # A disk is about so many times faster than a line. Beyond that, a search among other files costs more than it saves.
 SEARCH_FACTOR: Final = 50
 SEARCH_MIN_BYTES: Final = 256 << 20
-# A gap is a part of a staged file with the content `digest`. On the site, that begins at `start` of `chunk`.
 _SCHEMA: Final = """
     PRAGMA journal_mode = OFF;
-    CREATE TABLE gaps (path BLOB, position INTEGER, size INTEGER, digest TEXT, chunk TEXT, start INTEGER);
-    CREATE INDEX gaps_by_digest ON gaps (digest);
-    CREATE INDEX gaps_by_chunk ON gaps (chunk);
-    CREATE INDEX gaps_by_size ON gaps (size);
-    CREATE TABLE written (path BLOB PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE gaps (path, position, size, digest, chunk, start, mode, modified);
+    CREATE TABLE begun (path, mode, modified);
+    CREATE TABLE links (path, target, modified);
+"""
+# Only a search among local files needs these.
+_SEARCH_SCHEMA: Final = """
+    CREATE INDEX gaps_by_content ON gaps (size, digest);
+    CREATE TABLE incomplete (path PRIMARY KEY) WITHOUT ROWID;
+    INSERT OR IGNORE INTO incomplete SELECT path FROM gaps;
 """
 # Repeats a request while the site is away.
 Retry = Callable[[Callable[[], None]], None]
@@ -65,12 +67,35 @@ class StagedResults:
     missing: list[str] = field(default_factory=list)
     uploaded: set[str] = field(default_factory=set)
 
+    def count_file(self, size: int) -> None:
+        self.files += 1
+        self.size += size
+
+
+class _Gap(NamedTuple):
+    """A part of a staged file with the content `digest`. On the site, that begins at `start` of `chunk`.
+
+    With a `mode`, the gap is a whole file, which does not exist yet.
+    """
+
+    path: bytes
+    position: int
+    size: int
+    digest: str
+    chunk: str
+    start: int
+    mode: int | None
+    modified: str
+
 
 class ResultsAssembler:
     """Stages one manifest, whose files are meant for `place`. Methods raise Refusal, FileOperationError and OSError."""
 
     def __init__(self, manifest: RemoteManifest, area: StagingArea, place: Path) -> None:
         self._manifest, self._area, self._place = manifest, area, place
+        # For a small file, pathlib would take longer than the disk.
+        self._staged_top, self._local_top = bytes(area.root), bytes(place)
+        self._has_local_files = os.path.lexists(place)
         self._staged = StagedResults()
         self._missing_bytes = 0
         self._plan = sqlite3.connect("")  # a temporary file
@@ -79,96 +104,105 @@ class ResultsAssembler:
         with closing(self._plan):
             try:
                 self._plan.executescript(_SCHEMA)
-                self._create_entries()
+                self._plan.executemany(
+                    "INSERT INTO gaps VALUES (?, ?, ?, ?, ?, ?, ?, ?)", self._plan_entries()
+                )
+                self._plan.execute("CREATE INDEX gaps_by_chunk ON gaps (chunk)")
                 name = format_file_name(self._place.name)
                 require_spare_disk(os.statvfs(self._area.base), self._missing_bytes, name)
-                self._fill_from_local_files(earlier_results)
+                if self._has_local_files and self._missing_bytes:
+                    self._fill_from_local_files(earlier_results)
                 self._fill_from_site(retry)
                 self._finish_entries()
             except sqlite3.Error as error:  # such as a full disk
                 raise OSError(f"the list of missing chunks cannot be written: {error}") from None
         return self._staged
 
-    def _create_entries(self) -> None:
+    def _plan_entries(self) -> Iterator[_Gap]:
+        """Stage what needs no content from elsewhere, and yield the gaps of the other files."""
         for entry, is_uploaded in self._manifest.iter_entries():
-            path, is_linked = _decode_path(entry.path), False
+            is_linked = False
             try:
                 if entry.type == FOLDER:
-                    (self._area.root / path).mkdir(
-                        entry.mode | stat.S_IRWXU if entry.mode else 0o755, exist_ok=True
-                    )
-                elif entry.type == FILE:
-                    is_linked = self._link_unchanged_file(entry, path)
-                    if not is_linked:
-                        self._create_file(entry, path)
-                    self._staged.files += 1
-                    self._staged.size += entry.size
+                    mode = entry.mode | stat.S_IRWXU if entry.mode else 0o755
+                    os.makedirs(_join(self._staged_top, entry.path), mode, exist_ok=True)
+                elif entry.type == LINK:
+                    row = (entry.path, entry.to, entry.modified)
+                    self._plan.execute("INSERT INTO links VALUES (?, ?, ?)", row)
+                elif not (is_linked := self._has_local_files and self._link_unchanged_file(entry)):
+                    yield from self._plan_file(entry)
             except FileExistsError:
-                self._report_name_clash(entry)
+                self._report_name_clash(entry.path)
             if is_uploaded and not is_linked:
-                self._staged.uploaded.add(path)
+                self._staged.uploaded.add("" if entry.path == ROOT else os.fsdecode(entry.path))
 
-    def _report_name_clash(self, entry: BundleEntry) -> None:
-        self._staged.missing.append(
-            f"{quote_file_name(entry.path)}: this disk takes another name for the same one"
-        )
+    def _report_name_clash(self, path: bytes) -> None:
+        self._staged.missing.append(f"{quote_file_name(path)}: this disk takes another name for the same one")
 
-    def _link_unchanged_file(self, entry: BundleEntry, path: str) -> bool:
-        local = self._place / path
+    def _link_unchanged_file(self, entry: BundleEntry) -> bool:
+        local = _join(self._local_top, entry.path)
         with suppress(OSError):  # it is missing, or the file system has no hard links
-            status = local.lstat()
+            status = os.lstat(local)
             if (
                 stat.S_ISREG(status.st_mode)
                 and (status.st_size, status.st_mtime_ns)
                 == (entry.size, parse_mtime_ns(entry.modified or "0"))
                 and all(own == wanted for own, wanted in zip_longest(_iter_digests(local), entry.chunks))
             ):
-                os.link(local, self._area.root / path)
+                os.link(local, _join(self._staged_top, entry.path))
+                self._staged.count_file(entry.size)
                 return True
         return False
 
-    def _create_file(self, entry: BundleEntry, path: str) -> None:
-        staged = self._area.root / path
-        staged.touch(0o600, exist_ok=False)
-        present = _iter_digests(staged) if self._adopt_leftover(path, entry.size) else iter(())
-        self._plan.execute("INSERT INTO written VALUES (?)", (entry.path,))
+    def _plan_file(self, entry: BundleEntry) -> Iterator[_Gap]:
+        present: Iterator[str] = iter(())
+        is_whole_file = len(entry.chunks) == 1 and not self._area.leftovers
+        if not is_whole_file:
+            os.close(self._create_file(entry.path, entry.size))
+            self._plan.execute("INSERT INTO begun VALUES (?, ?, ?)", (entry.path, entry.mode, entry.modified))
+            if self._adopt_leftover(entry):
+                present = _iter_digests(_join(self._staged_top, entry.path))
         for number, digest in enumerate(entry.chunks):
             if next(present, None) != digest:
                 position = number * BUNDLE_CHUNK_BYTES
-                size, (chunk, start) = (
-                    min(BUNDLE_CHUNK_BYTES, entry.size - position),
-                    entry.within or (digest, 0),
-                )
-                gap = (entry.path, position, size, digest, chunk, start)
-                self._plan.execute("INSERT INTO gaps VALUES (?, ?, ?, ?, ?, ?)", gap)
+                size = min(BUNDLE_CHUNK_BYTES, entry.size - position)
+                chunk, start = entry.within or (digest, 0)
                 self._missing_bytes += size
+                mode = entry.mode if is_whole_file else None
+                yield _Gap(entry.path, position, size, digest, chunk, start, mode, entry.modified)
 
-    def _adopt_leftover(self, path: str, size: int) -> bool:
+    def _create_file(self, path: bytes, size: int) -> int:
+        handle = os.open(_join(self._staged_top, path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._staged.count_file(size)
+        return handle
+
+    def _adopt_leftover(self, entry: BundleEntry) -> bool:
         for folder in self._area.leftovers:
-            file = folder / self._area.root.name / path
+            file = folder / self._area.root.name / os.fsdecode(entry.path)
             # One with a further name is a file of the person, and so may be one behind a link.
             if file.is_file() and file.lstat().st_nlink == 1 and file.resolve() == file:
                 file.chmod(0o600)
-                os.truncate(file, min(size, file.stat().st_size))
-                file.replace(self._area.root / path)
+                os.truncate(file, min(entry.size, file.stat().st_size))
+                os.replace(file, _join(self._staged_top, entry.path))
                 return True
         return False
 
     def _fill_from_local_files(self, earlier_results: Iterable[Path]) -> None:
-        for (path,) in self._plan.execute("SELECT path FROM written"):
-            self._fill_from_file(self._place / _decode_path(path))
+        self._plan.executescript(_SEARCH_SCHEMA)
+        for (path,) in self._plan.execute("SELECT path FROM incomplete"):
+            self._fill_from_file(_join(self._local_top, path))
         budget = max(SEARCH_MIN_BYTES, SEARCH_FACTOR * self._missing_bytes)
-        for file in earlier_results:
+        for file in map(bytes, earlier_results):
             if not self._missing_bytes or budget <= 0:
                 return
-            path = os.fsencode(file.relative_to(self._place))
-            if not self._plan.execute("SELECT 1 FROM written WHERE path = ?", (path,)).fetchone():
+            path = file.removeprefix(self._local_top).lstrip(b"/")
+            if not self._plan.execute("SELECT 1 FROM incomplete WHERE path = ?", (path,)).fetchone():
                 budget -= self._fill_from_file(file)
 
-    def _fill_from_file(self, file: Path) -> int:
+    def _fill_from_file(self, file: bytes) -> int:
         """Copy those chunks of a local file that fill a gap, and return the number of bytes read."""
         try:
-            status = file.lstat()
+            status = os.lstat(file)
         except OSError:
             return 0
         sizes = (min(status.st_size, BUNDLE_CHUNK_BYTES), status.st_size % BUNDLE_CHUNK_BYTES)
@@ -176,7 +210,8 @@ class ResultsAssembler:
         if not (may_fit and stat.S_ISREG(status.st_mode) and os.access(file, os.R_OK)):
             return 0
         for data in _iter_blocks(file):
-            self._fill_gaps(compute_chunk_digest(data), data)
+            for gap in self._take_gaps("size = ? AND digest = ?", len(data), compute_chunk_digest(data)):
+                self._fill_gap(gap, data)
         return status.st_size
 
     def _fill_from_site(self, retry: Retry) -> None:
@@ -200,54 +235,67 @@ class ResultsAssembler:
                 raise
 
     def _store_chunk(self, chunk: str, data: bytes) -> None:
-        query = "SELECT DISTINCT digest, start, size FROM gaps WHERE chunk = ?"
-        for digest, start, size in self._plan.execute(query, (chunk,)).fetchall():
-            piece = data[start : start + size]
-            is_whole_chunk = digest == chunk and len(piece) == len(data)
-            if len(piece) != size or not (is_whole_chunk or compute_chunk_digest(piece) == digest):
+        for gap in self._take_gaps("chunk = ?", chunk):
+            piece = data[gap.start : gap.start + gap.size]
+            is_whole_chunk = gap.digest == chunk and len(piece) == len(data)
+            if len(piece) != gap.size or not (is_whole_chunk or compute_chunk_digest(piece) == gap.digest):
                 raise InvalidBundleError(f"the chunk {chunk[:16]} does not match the manifest of the results")
-            self._fill_gaps(digest, piece)
+            self._fill_gap(gap, piece)
 
-    def _fill_gaps(self, digest: str, data: bytes) -> None:
-        # Without the plus sign, SQLite might search by the size, which nearly all chunks share.
-        condition, values = "FROM gaps WHERE digest = ? AND +size = ?", (digest, len(data))
-        for path, position in self._plan.execute(f"SELECT path, position {condition}", values):
-            with (self._area.root / _decode_path(path)).open("r+b") as file:
-                file.seek(position)
-                file.write(data)
-            self._missing_bytes -= len(data)
-        self._plan.execute(f"DELETE {condition}", values)
+    def _take_gaps(self, condition: str, *values: str | int) -> Iterator[_Gap]:
+        """Yield some gaps, and then remove them from the plan."""
+        selection = f"FROM gaps WHERE {condition}"
+        yield from map(_Gap._make, self._plan.execute(f"SELECT * {selection}", values))
+        self._plan.execute(f"DELETE {selection}", values)
+
+    def _fill_gap(self, gap: _Gap, data: bytes) -> None:
+        self._missing_bytes -= gap.size
+        try:
+            if gap.mode is None:
+                handle = os.open(_join(self._staged_top, gap.path), os.O_WRONLY)
+            else:
+                handle = self._create_file(gap.path, gap.size)
+        except FileExistsError:
+            self._report_name_clash(gap.path)
+            return
+        try:
+            written = 0
+            while written < gap.size:
+                written += os.pwrite(handle, data[written:], gap.position + written)
+            if gap.mode is not None:
+                _set_mode_and_time(handle, gap.mode, gap.modified)
+        finally:
+            os.close(handle)
 
     def _finish_entries(self) -> None:
-        for entry, _ in self._manifest.iter_entries():
-            if self._plan.execute("SELECT 1 FROM written WHERE path = ?", (entry.path,)).fetchone():
-                staged = self._area.root / _decode_path(entry.path)
-                staged.chmod(entry.mode | stat.S_IRUSR)
-                _set_mtime(staged, entry)
-            elif entry.type == LINK:
-                staged = self._area.root / _decode_path(entry.path)
-                try:
-                    staged.symlink_to(os.fsdecode(entry.to))
-                except FileExistsError:
-                    self._report_name_clash(entry)
-                else:
-                    _set_mtime(staged, entry)
-                    self._staged.files += 1
+        for path, mode, modified in self._plan.execute("SELECT * FROM begun"):
+            _set_mode_and_time(_join(self._staged_top, path), mode, modified)
+        for path, target, modified in self._plan.execute("SELECT * FROM links"):
+            link = _join(self._staged_top, path)
+            try:
+                os.symlink(target, link)
+            except FileExistsError:
+                self._report_name_clash(path)
+                continue
+            if modified:
+                os.utime(link, ns=(parse_mtime_ns(modified),) * 2, follow_symlinks=False)
+            self._staged.count_file(0)
 
 
-def _decode_path(path: bytes) -> str:
-    return "" if path == ROOT else os.fsdecode(path)
+def _join(top: bytes, path: bytes) -> bytes:
+    return top if path == ROOT else top + b"/" + path
 
 
-def _set_mtime(path: Path, entry: BundleEntry) -> None:
-    if entry.modified:
-        os.utime(path, ns=(parse_mtime_ns(entry.modified),) * 2, follow_symlinks=False)
+def _set_mode_and_time(file: bytes | int, mode: int, modified: str) -> None:
+    os.chmod(file, mode | stat.S_IRUSR)
+    if modified:
+        os.utime(file, ns=(parse_mtime_ns(modified),) * 2)
 
 
-def _iter_blocks(file: Path) -> Iterator[bytes]:
-    with file.open("rb") as content:
+def _iter_blocks(file: bytes) -> Iterator[bytes]:
+    with open(file, "rb") as content:
         yield from iter(partial(content.read, BUNDLE_CHUNK_BYTES), b"")
 
 
-def _iter_digests(file: Path) -> Iterator[str]:
+def _iter_digests(file: bytes) -> Iterator[str]:
     return map(compute_chunk_digest, _iter_blocks(file))

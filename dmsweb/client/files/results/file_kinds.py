@@ -40,10 +40,11 @@ NAMESPACE_PACKAGES: Final = frozenset(
 )
 
 
-def is_protected_name(path: Path) -> bool:
+def is_protected_name(path: str | Path) -> bool:
     """Say whether the name is that of a repository, an environment, a credential or an ignore file."""
-    name = path.name.lower()
-    return name in _PROTECTED_NAMES or name.endswith(DOCKERIGNORE) or is_credential_path(path.as_posix())
+    path = os.fspath(path)
+    name = path.rpartition("/")[2].lower()
+    return name in _PROTECTED_NAMES or name.endswith(DOCKERIGNORE) or is_credential_path(path)
 
 
 def is_project_tooling(name: str, *, is_at_top: bool) -> bool:
@@ -51,15 +52,15 @@ def is_project_tooling(name: str, *, is_at_top: bool) -> bool:
     return name.lower() in _PACKAGE_FOLDERS or (is_at_top and name.startswith("."))
 
 
-def is_environment(folder: Path) -> bool:
-    return any(os.path.lexists(folder / marker) for marker in ENVIRONMENT_MARKERS)
+def is_environment(folder: str | Path) -> bool:
+    return any(os.path.lexists(f"{folder}/{marker}") for marker in ENVIRONMENT_MARKERS)
 
 
-def contains_credential(file: Path) -> bool:
-    """Say whether a regular file with an ambiguous name, such as `server.key`, is a credential."""
-    if not needs_content_check(file.as_posix()):
+def contains_credential(file: str) -> bool:
+    """Say whether this is a regular file with an ambiguous name, such as `server.key`, and a credential."""
+    if not (needs_content_check(file) and os.path.isfile(file)):
         return False
-    with file.open("rb") as content:
+    with open(file, "rb") as content:
         return has_credential_content(content.read(CONTENT_READ_BYTES))
 
 

@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import IO, Self
 
 from urllib3 import BaseHTTPResponse
@@ -22,7 +23,7 @@ from workers.storage.browse.unpacker import ENTRIES_MAX
 
 @dataclass(frozen=True, slots=True)
 class RemoteManifest:
-    """A checked manifest. Its entries wait in a temporary file, because there may be millions."""
+    """A manifest whose entries wait in a temporary file, because there may be millions."""
 
     session: SiteSession
     allocation_id: str
@@ -38,8 +39,7 @@ class RemoteManifest:
             with session.client.open_transfer(resource, params=query) as response:
                 lines = split_into_lines(_iter_body(response))
                 header = ManifestHeader.parse(next(lines, b""))
-                for entry in parse_manifest_entries(lines, header, max_count=ENTRIES_MAX):
-                    file.write(entry.to_json_line())
+                file.writelines(line + b"\n" for line in islice(lines, ENTRIES_MAX + 1))
         except BaseException:
             file.close()
             raise
@@ -49,6 +49,7 @@ class RemoteManifest:
         self._file.close()
 
     def iter_entries(self) -> Iterator[ManifestEntry]:
+        """Yield each entry once it has been checked. Raises InvalidBundleError, also after the last one."""
         self._file.seek(0)
         return parse_manifest_entries(self._file, self.header, max_count=ENTRIES_MAX)
 

@@ -23,7 +23,9 @@ from collections.abc import Iterator, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from operator import attrgetter
 from pathlib import Path
+from typing import NamedTuple
 
 from deployments.spec.formats.selection.gitignore import GitScope
 from dmsweb.client.files.results import file_kinds
@@ -108,14 +110,17 @@ class _TopFolder:
     path: Path
     is_downloaded: bool
     is_job_made: bool
+    is_at_project_top: bool
 
 
-@dataclass(frozen=True, slots=True)
-class _Arrival:
-    """A staged file, link or folder, with its place and its path in the download."""
+class _Arrival(NamedTuple):
+    """A staged file, link or folder, with its place and its path in the download.
 
-    staged: Path
-    place: Path
+    They are strings, because for a small file, pathlib would take longer than the disk.
+    """
+
+    staged: str
+    place: str
     path: str
     top: _TopFolder | None = None
 
@@ -132,22 +137,19 @@ class ResultsPlacer:
 
     def place_all(self) -> None:
         """Raises FileOperationError or OSError. Each file is then either at its old place or at its new one."""
-        root = _Arrival(self._area.root, self._destination.place, "")
-        if root.staged.is_symlink():  # the other side follows a link that is asked for
-            self.report.foreign_links.append((root.place, str(root.staged.readlink())))
-        elif (
-            root.staged.exists()
-            and os.path.lexists(root.place)
-            and root.staged.is_dir() != _is_folder(root.place)
-        ):
+        staged, place = self._area.root, self._destination.place
+        root = _Arrival(str(staged), str(place), "")
+        if staged.is_symlink():  # the other side follows a link that is asked for
+            self.report.foreign_links.append((place, str(staged.readlink())))
+        elif staged.exists() and os.path.lexists(place) and staged.is_dir() != _is_folder(place):
             # Under another name, the caller's next step would not find what it has asked for.
-            raise FileOperationError("exists", f"{format_file_name(str(root.place))} is in the way")
-        elif root.staged.is_dir():
+            raise FileOperationError("exists", f"{format_file_name(root.place)} is in the way")
+        elif staged.is_dir():
             self._prepare_tree()
             folders = [root]
             while folders:
                 folders += self._place_folder(folders.pop())
-        elif root.staged.exists():
+        elif staged.exists():
             self._place_file(root)
 
     # Links
@@ -188,30 +190,30 @@ class ResultsPlacer:
         place, top = self._clear_way_for_folder(folder), folder.top
         is_new = not os.path.lexists(place)
         if is_new:
-            place.mkdir(stat.S_IMODE(folder.staged.stat().st_mode))
+            place.mkdir(stat.S_IMODE(os.stat(folder.staged).st_mode))
         if top is None and (top := self._find_top_folder(folder, place, is_new=is_new)):
             has_files = any(not entry.is_dir() for entry in iter_tree(folder.staged))
             if has_files and not is_new:
-                self._move_other_runs_aside(folder.staged, top)
+                self._move_other_runs_aside(Path(folder.staged), top)
         if is_new:
             self._history.record(place, top.path if top else place, self._origin.run)
-        for name in sorted(os.listdir(folder.staged)):  # noqa: PTH208 - names need less memory than paths
-            child = _Arrival(folder.staged / name, place / name, posixpath.join(folder.path, name), top)
-            if self._is_protected(child):
+        place_prefix, path_prefix = os.path.join(place, ""), posixpath.join(folder.path, "")
+        for entry in sorted(os.scandir(folder.staged), key=attrgetter("name")):
+            child = _Arrival(entry.path, place_prefix + entry.name, path_prefix + entry.name, top)
+            if self._is_protected(child, entry):
                 self._withhold(child)
-            elif _is_folder(child.staged):
+            elif entry.is_dir(follow_symlinks=False):
                 yield child
             else:
                 self._place_file(child)
 
     def _clear_way_for_folder(self, folder: _Arrival) -> Path:
         """Return the place of a folder. Nothing is written through a link, which may lead anywhere."""
-        place = folder.place
+        place = Path(folder.place)
         if _is_folder(place) or not os.path.lexists(place):
             return place
         if self._history.find(place) is None:
-            place = self._mark_name(place)
-            self.report.beside.append((folder.place, place))
+            place = self._divert(place, self.report.beside)
         if os.path.lexists(place) and not _is_folder(place):
             self._move_aside(place)
         return place
@@ -229,6 +231,7 @@ class ResultsPlacer:
             and folder.path not in uploaded
             and name == place.name
             and not is_in_home,
+            is_at_project_top=place.parent == self._destination.place,
         )
         is_output = top.is_downloaded or top.is_job_made or not self._is_project
         return top if is_output or self._is_placeholder(place) else None
@@ -271,60 +274,67 @@ class ResultsPlacer:
             and self._destination.began_at != math.inf
             and (record is not None or not (self._is_edited(place) or file_kinds.is_code_name(place.name)))
             and not self._is_tracked(place)
-            and not self._is_local_credential(place)
+            and not self._is_local_credential(str(place))
         )
 
     # Files
 
     def _place_file(self, file: _Arrival) -> None:
-        place, marked = file.place, self._mark_name(file.place)
-        if not os.path.lexists(place):
+        place: str | Path = file.place
+        is_taken = os.path.lexists(place)
+        if not is_taken:
             if self._is_planted_code(file):
-                self.report.beside.append((place, marked))
-                place = marked
+                place = self._divert(Path(place), self.report.beside)
         elif _is_folder(place) or self._history.find(place) is None:
             if _has_same_content(file.staged, place) or self._is_unchanged_upload(file):
                 return
             if _is_folder(place) or self._is_source_file(file):
-                self.report.beside.append((place, marked))
-                place = marked
+                place = self._divert(Path(place), self.report.beside)
             elif self._is_edited(place):
-                self.report.edited.append((place, marked))
-                place = marked
-        if os.path.lexists(place) and not _begins_with(file.staged, place):
-            self._move_aside(place)
+                place = self._divert(Path(place), self.report.edited)
+        if place != file.place:
+            is_taken = os.path.lexists(place)
+        if is_taken and not _begins_with(file.staged, place):
+            self._move_aside(Path(place))
         _move(file.staged, place)
         self._history.record(place, file.top.path if file.top else place, self._origin.run)
 
-    def _is_protected(self, arrival: _Arrival) -> bool:
-        staged, place = arrival.staged, arrival.place
+    def _is_protected(self, arrival: _Arrival, staged: os.DirEntry[str]) -> bool:
+        place = arrival.place
         if file_kinds.is_protected_name(place) or self._is_local_credential(place):
             return True
-        if self._is_project and file_kinds.is_project_tooling(place.name, is_at_top="/" not in arrival.path):
+        if self._is_project and file_kinds.is_project_tooling(staged.name, is_at_top="/" not in arrival.path):
             return True
-        return _is_folder(staged) and (file_kinds.is_environment(staged) or file_kinds.is_environment(place))
+        return staged.is_dir(follow_symlinks=False) and any(
+            map(file_kinds.is_environment, (staged.path, place))
+        )
 
-    def _is_local_credential(self, place: Path) -> bool:
-        return place.is_file() and file_kinds.contains_credential(place) and self._history.find(place) is None
+    def _is_local_credential(self, place: str) -> bool:
+        return file_kinds.contains_credential(place) and self._history.find(place) is None
 
     def _is_planted_code(self, file: _Arrival) -> bool:
         """Say whether a new file could run unasked, as `torch.py` beside the script would."""
         if not self._is_project:
             return False
-        top, name = file.top, file.place.name
+        top, name = file.top, os.path.basename(file.place)
         # Frameworks search the folders of a program for plugins, so only a folder at the project's top is exempt.
-        is_exempt = top and top.is_downloaded and top.path.parent == self._destination.place
-        if top and is_exempt and top.path.name not in file_kinds.NAMESPACE_PACKAGES:
+        if (
+            top
+            and top.is_downloaded
+            and top.is_at_project_top
+            and top.path.name not in file_kinds.NAMESPACE_PACKAGES
+        ):
             return file_kinds.is_autoloaded_name(name)
-        if file.staged.is_symlink():  # it could give a folder with code another name
+        if os.path.islink(file.staged):  # it could give a folder with code another name
             return file_kinds.is_code_name(name) or name in file_kinds.NAMESPACE_PACKAGES
-        return file_kinds.is_code_name(name) or bool(file.staged.stat().st_mode & stat.S_IXUSR)
+        return file_kinds.is_code_name(name) or bool(os.stat(file.staged).st_mode & stat.S_IXUSR)
 
     def _is_source_file(self, file: _Arrival) -> bool:
         """Say whether the local file is a part of the person's program. One that was asked for by name is none."""
         if not file.path:
             return False
-        name, is_output = file.place.name, file.top and (file.top.is_downloaded or file.top.is_job_made)
+        name = os.path.basename(file.place)
+        is_output = file.top and (file.top.is_downloaded or file.top.is_job_made)
         if file_kinds.is_code_name(name):
             return True
         return not is_output and (file_kinds.is_settings_name(name) or _is_script(file.place))
@@ -333,8 +343,8 @@ class ResultsPlacer:
         """Say whether the job only returns what it was given, so that the file here is the newer one."""
         return self._destination.began_at != math.inf and file.path in (self._origin.uploaded or ())
 
-    def _is_edited(self, place: Path) -> bool:
-        return place.lstat().st_ctime > self._destination.began_at
+    def _is_edited(self, place: str | Path) -> bool:
+        return os.lstat(place).st_ctime > self._destination.began_at
 
     def _is_tracked(self, place: Path) -> bool:
         return self._git.is_tracked(place.relative_to(self._destination.place).as_posix())
@@ -343,9 +353,12 @@ class ResultsPlacer:
     def _git(self) -> GitScope:
         return load_top_scope(self._destination.place)
 
-    def _mark_name(self, place: Path) -> Path:
+    def _divert(self, place: Path, reported: list[tuple[Path, Path]]) -> Path:
+        """Return the place beside a local path, whose name has the mark of the job, and report both."""
         name = os.fsdecode(os.fsencode(place.name)[:_MARKED_NAME_MAX_BYTES])
-        return place.parent / f"{name}.{self._origin.job_id[:8]}"
+        marked = place.parent / f"{name}.{self._origin.job_id[:8]}"
+        reported.append((place, marked))
+        return marked
 
     def _move_aside(self, place: Path) -> None:
         report = self.report
@@ -356,12 +369,12 @@ class ResultsPlacer:
     def _withhold(self, arrival: _Arrival) -> None:
         if os.path.lexists(arrival.place) and _has_same_content(arrival.staged, arrival.place):
             return
-        report = self.report
+        report, place = self.report, Path(arrival.place)
         report.withheld_folder = report.withheld_folder or self._area.create_dated_folder(WITHHELD)
-        self._move_into(report.withheld_folder, arrival.staged, arrival.place)
-        report.withheld.append(arrival.place)
+        self._move_into(report.withheld_folder, arrival.staged, place)
+        report.withheld.append(place)
 
-    def _move_into(self, folder: Path, source: Path, place: Path) -> None:
+    def _move_into(self, folder: Path, source: str | Path, place: Path) -> None:
         target = folder / place.relative_to(self._area.base)
         target.parent.mkdir(parents=True, exist_ok=True)
         if os.path.lexists(target):  # the download itself has a file with the marked name
@@ -369,41 +382,41 @@ class ResultsPlacer:
         _move(source, target)
 
 
-def _move(source: Path, target: Path) -> None:
+def _move(source: str | Path, target: str | Path) -> None:
     try:
-        source.replace(target)
+        os.replace(source, target)
     except OSError as error:
         if error.errno != errno.EXDEV:  # another file system is mounted inside the destination
             raise
         shutil.move(source, target)
 
 
-def _is_folder(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink()
+def _is_folder(path: str | Path) -> bool:
+    return os.path.isdir(path) and not os.path.islink(path)
 
 
-def _is_script(place: Path) -> bool:
-    if not place.is_file():
+def _is_script(place: str) -> bool:
+    if not os.path.isfile(place):
         return False
-    with place.open("rb") as file:
+    with open(place, "rb") as file:
         return file.read(2) == b"#!"
 
 
-def _has_same_content(staged: Path, place: Path) -> bool:
-    return staged.lstat().st_size == place.lstat().st_size and _begins_with(staged, place)
+def _has_same_content(staged: str, place: str | Path) -> bool:
+    return os.lstat(staged).st_size == os.lstat(place).st_size and _begins_with(staged, place)
 
 
-def _begins_with(staged: Path, place: Path) -> bool:
+def _begins_with(staged: str, place: str | Path) -> bool:
     """Say whether a result has all that the local file has, so that nothing is lost with that file."""
-    new, old = staged.lstat(), place.lstat()
+    new, old = os.lstat(staged), os.lstat(place)
     if stat.S_ISLNK(new.st_mode) and stat.S_ISLNK(old.st_mode):
-        return staged.readlink() == place.readlink()
+        return Path(staged).readlink() == Path(place).readlink()
     if not (stat.S_ISREG(new.st_mode) and stat.S_ISREG(old.st_mode)) or new.st_size < old.st_size:
         return False
     if os.path.samestat(new, old):
         return True
     try:
-        with staged.open("rb") as new_file, place.open("rb") as old_file:
+        with open(staged, "rb") as new_file, open(place, "rb") as old_file:
             blocks = iter(partial(old_file.read, CHUNK_BYTES), b"")
             return all(block == new_file.read(len(block)) for block in blocks)
     except PermissionError:

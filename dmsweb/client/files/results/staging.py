@@ -98,7 +98,7 @@ def lock_folder(folder: Path, *, wait: bool = True) -> Iterator[bool]:
         yield is_locked
 
 
-def iter_tree(top: Path) -> Iterator[os.DirEntry[str]]:
+def iter_tree(top: str | Path) -> Iterator[os.DirEntry[str]]:
     """Yield all below a folder, each folder before its content. It follows no link, and does not recurse."""
     folders = [os.fspath(top)]
     while folders:

@@ -44,15 +44,15 @@ class DownloadHistory:
         self._database = database
         self._unwritten: list[tuple[bytes, bytes, str, str]] = []
 
-    def find(self, path: Path) -> DownloadRecord | None:
+    def find(self, path: str | Path) -> DownloadRecord | None:
         """Return how a file or folder has arrived; None if no download brought it, or it has changed since."""
-        rows = self._execute("SELECT top, stamp, run FROM arrivals WHERE path = ?", bytes(path))
-        if rows and rows[0][1] == _read_stamp(bytes(path)):
+        rows = self._execute("SELECT top, stamp, run FROM arrivals WHERE path = ?", os.fsencode(path))
+        if rows and rows[0][1] == _read_stamp(path):
             return DownloadRecord(Path(os.fsdecode(rows[0][0])), rows[0][2])
         return None
 
-    def record(self, path: Path, top: Path, run: str) -> None:
-        self._unwritten.append((bytes(path), bytes(top), _read_stamp(bytes(path)), run))
+    def record(self, path: str | Path, top: str | Path, run: str) -> None:
+        self._unwritten.append((os.fsencode(path), os.fsencode(top), _read_stamp(path), run))
         if len(self._unwritten) >= BATCH:
             self.commit()
 
@@ -174,7 +174,7 @@ def _connect(home: Home) -> sqlite3.Connection:
     return database
 
 
-def _read_stamp(path: bytes) -> str:
+def _read_stamp(path: bytes | str | Path) -> str:
     """Return what changes when somebody edits a file; empty if it is gone."""
     try:
         status = os.lstat(path)
