@@ -9,6 +9,7 @@ import io
 import os
 import re
 import tarfile
+import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -45,6 +46,7 @@ NAME, MODE, CHECKSUM, KIND, PREFIX = (
     slice(*ends) for ends in ((0, 100), (100, 108), (148, 156), (156, 157), (345, 500))
 )
 UID, GID, MTIME = slice(108, 116), slice(116, 124), slice(136, 148)
+_FILE_HEADER_END: Final = tarfile.TarInfo().tobuf(tarfile.PAX_FORMAT)[CHECKSUM.start :]
 # Returns the new name of an entry; an empty one leaves it out. The name of a folder ends with a slash.
 Rename = Callable[[bytes], bytes]
 
@@ -116,6 +118,8 @@ def set_entry_mtime(entry: tarfile.TarInfo, time: str) -> None:
 
 def build_entry_header(entry: BundleEntry, name: bytes, owner: tuple[int, int], default_time: str) -> bytes:
     """Return the header that a bundle's entry has in an archive."""
+    if header := _build_plain_header(entry, name, owner, entry.modified or default_time):
+        return header
     info = tarfile.TarInfo(name.decode("utf-8", "surrogateescape"))
     info.type, info.size, info.mode = (
         TYPES[entry.type],
@@ -126,6 +130,18 @@ def build_entry_header(entry: BundleEntry, name: bytes, owner: tuple[int, int], 
     info.uid, info.gid = owner
     set_entry_mtime(info, entry.modified or default_time)
     return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+
+
+def _build_plain_header(entry: BundleEntry, name: bytes, owner: tuple[int, int], time: str) -> bytes:
+    """Return the same bytes as the slow `tarfile` for a file that needs no pax header; empty for any other entry."""
+    if entry.type != FILE or len(name) > NAME.stop or not name.isascii() or "." in time:
+        return b""
+    numbers = b"%07o\0%07o\0%07o\0%011o\0%011o\0" % (entry.mode, *owner, entry.size, int(time))
+    if len(numbers) != CHECKSUM.start - NAME.stop:
+        return b""
+    block = bytearray(name.ljust(NAME.stop, b"\0") + numbers + _FILE_HEADER_END)
+    block[CHECKSUM] = b"%06o\0 " % _compute_checksum(block)
+    return bytes(block)
 
 
 def round_up_to_blocks(size: int) -> int:
@@ -330,7 +346,9 @@ def _read_exactly(archive: io.BufferedReader, size: int) -> bytes:
 
 
 def _compute_checksum(block: bytes | bytearray) -> int:
-    return sum(block) - sum(block[CHECKSUM]) + 8 * ord(" ")
+    # The low half of Adler-32 is one more than the sum of up to 256 bytes, and takes a tenth of the time of `sum`.
+    total = (zlib.adler32(block[:256]) & 0xFFFF) + (zlib.adler32(block[256:]) & 0xFFFF) - 2
+    return total - sum(block[CHECKSUM]) + 8 * ord(" ")
 
 
 def _parse_size(block: bytes) -> int:

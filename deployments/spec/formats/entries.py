@@ -39,6 +39,9 @@ SMALL_BYTES: Final = BUNDLE_CHUNK_BYTES // 4
 TIME: Final = re.compile(r"[0-9]{1,10}(\.[0-9]{1,9})?", re.ASCII)
 NS: Final = 10**9
 DIGEST: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
+# Any name but `.` and `..`.
+_NAME: Final = re.compile(rb"(?!\.\.?(?:/|\Z))[^/\0]{1,%d}" % NAME_MAX)
+_PATH: Final = re.compile(rb"%b(?:/%b)*" % (_NAME.pattern, _NAME.pattern))
 
 
 class InvalidBundleError(Refusal):
@@ -75,7 +78,22 @@ class BundleEntry:
         """The names on the way to it, from the folder that travels; none for that folder itself."""
         return () if self.path == ROOT else tuple(self.path.split(b"/"))
 
-    def to_json_line(self) -> bytes:
+    def copy_to(self, path: bytes) -> BundleEntry:
+        """Return it with another path. `replace` takes several times as long, and this is done for each file."""
+        return BundleEntry(
+            path,
+            self.type,
+            self.mode,
+            self.size,
+            self.chunks,
+            self.to,
+            self.within,
+            self.modified,
+            self.links,
+            self.owner,
+        )
+
+    def to_json_line(self, *, with_owner: bool = True) -> bytes:
         """Return the line that describes it."""
         # A folder may have a hundred thousand files, and a dictionary for each would take several times as long.
         json_text = f'{{"path":{quoted(decode_file_name(self.path))},"type":"{self.type}"'
@@ -94,7 +112,7 @@ class BundleEntry:
                 f"{quoted(decode_file_name(name))}:{quoted(decode_file_name(to))}" for name, to in self.links
             )
             json_text += f',"links":{{{pairs}}}'
-        if self.owner:
+        if self.owner and with_owner:
             json_text += f',"owner":[{self.owner[0]},{self.owner[1]}]'
         return f"{json_text}}}\n".encode()
 
@@ -134,24 +152,22 @@ class BundleEntry:
 
     def validate(self) -> None:
         """Raise InvalidBundleError if the entry alone breaks a rule."""
-        steps = self.path_segments
-        if len(self.path) > PATH_MAX or not all(map(_is_name, steps)):
+        is_root = self.path == ROOT
+        if len(self.path) > PATH_MAX or not (is_root or _PATH.fullmatch(self.path)):
             raise InvalidBundleError(f"{quote_file_name(self.path)} is no path inside the folder")
-        if self.type not in (FILE, FOLDER, LINK) or not (steps or self.type == FOLDER):
+        if self.type not in (FILE, FOLDER, LINK) or (is_root and self.type != FOLDER):
             raise InvalidBundleError(f"{quote_file_name(self.path)} is no file, folder or link")
         if self.modified != "" and not (isinstance(self.modified, str) and TIME.fullmatch(self.modified)):
             raise InvalidBundleError(f"{quote_file_name(self.path)} has no valid time")
-        if not all(self.type == FOLDER and _is_name(name) and is_target(to) for name, to in self.links):
-            raise InvalidBundleError(
-                f"{quote_file_name(self.path)} has a link without a valid name or target"
-            )
-        if self.owner is not None and [_is_count(owner_id, ID_MAX) for owner_id in self.owner] != [
-            True,
-            True,
-        ]:
+        for name, to in self.links:
+            if not (self.type == FOLDER and _NAME.fullmatch(name) and is_target(to)):
+                raise InvalidBundleError(
+                    f"{quote_file_name(self.path)} has a link without a valid name or target"
+                )
+        if self.owner is not None and not _is_owner(*self.owner):
             raise InvalidBundleError(f"{quote_file_name(self.path)} has no valid owner")
         if self.type == LINK:
-            if reason := describe_link_escape(self.to, len(steps) - 1):
+            if reason := describe_link_escape(self.to, self.path.count(b"/")):
                 raise InvalidBundleError(f"the link {quote_file_name(self.path)} {reason}")
             return
         if not _is_count(self.mode, MODE_MAX):
@@ -286,8 +302,8 @@ def _encode_file_name(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _is_name(step: bytes) -> bool:
-    return 0 < len(step) <= NAME_MAX and step not in (b".", b"..") and b"\0" not in step and b"/" not in step
+def _is_owner(uid: object = None, gid: object = None, *more: object) -> bool:
+    return _is_count(uid, ID_MAX) and _is_count(gid, ID_MAX) and not more
 
 
 def _is_count(value: object, maximum: int) -> bool:

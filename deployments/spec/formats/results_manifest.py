@@ -69,7 +69,7 @@ class ManifestEntry(NamedTuple):
     is_uploaded: bool
 
     def to_json_line(self) -> bytes:
-        line = self.entry.to_json_line()
+        line = self.entry.to_json_line(with_owner=False)
         return line[:-2] + _UPLOADED_END + b"\n" if self.is_uploaded else line
 
 

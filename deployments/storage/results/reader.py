@@ -46,7 +46,7 @@ class ResultsReader:
         for entry in include_external_links(self.store.read_entries(self.version.digest)):
             position, slash, below = entry.path.partition(b"/")
             if position in tops:
-                _insert_entry(entries, replace(entry, path=tops[position] + slash + below))
+                _insert_entry(entries, entry.copy_to(tops[position] + slash + below))
         return entries
 
     def resolve(self, path: str) -> bytes:
@@ -78,17 +78,22 @@ class ResultsReader:
                 return posixpath.join(place, steps)
         return posixpath.join(self.version.allocation.workload.working_directory, steps)
 
+    def list_names(self, top: bytes) -> list[bytes]:
+        """Return the names at and below a name, in no order."""
+        return [name for name in self.entries if _is_at_or_below(name, top)]
+
     def iter_entries(self, top: bytes) -> Iterator[BundleEntry]:
         """Yield the entries at and below a name in the order of a bundle, with paths relative to it.
 
         A link to a result below `top` is relative. Any other keeps its target, which may lead out.
         """
         start = len(top) + 1 if top else 0
-        names = [name for name in self.entries if _is_at_or_below(name, top)]
-        for name in sorted(names, key=lambda name: name.split(b"/")):
+        # No name has a zero, so the paths are compared name by name.
+        for name in sorted(self.list_names(top), key=lambda name: name.replace(b"/", b"\0")):
             entry = self.entries[name]
-            to = self._make_target_relative(entry, top) if entry.type == LINK else b""
-            yield replace(entry, path=name[start:] or ROOT, to=to)
+            if entry.type == LINK:
+                entry = replace(entry, to=self._make_target_relative(entry, top))
+            yield entry.copy_to(name[start:] or ROOT)
 
     def _make_target_relative(self, link: BundleEntry, top: bytes) -> bytes:
         target = _locate_target(link)
@@ -101,7 +106,9 @@ class ResultsReader:
         """Yield the content of a file from `offset` on, at most `size` bytes of it."""
         remaining = max(0, entry.size - offset) if size is None else size
         skipped_chunks, offset = (0, offset) if entry.within else divmod(offset, BUNDLE_CHUNK_BYTES)
-        for data in self.store.content(replace(entry, chunks=entry.chunks[skipped_chunks:])):
+        if skipped_chunks:
+            entry = replace(entry, chunks=entry.chunks[skipped_chunks:])
+        for data in self.store.content(entry):
             yield (data := data[offset : offset + remaining])
             offset, remaining = 0, remaining - len(data)
             if not remaining:
@@ -131,9 +138,10 @@ class ResultsReader:
 
     def _iter_headers(self, top: bytes, renamed: bytes) -> Iterable[tuple[bytes, BundleEntry]]:
         taken_at = str(int(self.version.taken_at.timestamp()))
+        prefix = posixpath.join(renamed, b"")
         for entry in self.iter_entries(top):
             if entry.type != FOLDER or entry.mode != IMPLIED_MODE:
-                name = renamed if entry.path == ROOT else posixpath.join(renamed, entry.path)
+                name = renamed if entry.path == ROOT else prefix + entry.path
                 yield build_entry_header(entry, name, entry.owner or (0, 0), taken_at), entry
 
 

@@ -55,8 +55,10 @@ def import_archive(
             continue
         if item.kind in FILES:
             entry = files[item.name] = replace(entry, chunks=builder.store_content(content, entry.size))
+        if MODE_FLOORS[kind] & ~entry.mode:
+            entry = replace(entry, mode=entry.mode | MODE_FLOORS[kind])
         try:
-            builder.add_entry(replace(entry, mode=entry.mode | MODE_FLOORS[kind]))
+            builder.add_entry(entry)
         except InvalidBundleError:
             problems.append(f"{quote_file_name(item.name)} has a name that cannot be stored")
     return problems

@@ -136,11 +136,12 @@ class ResultsBuilder:
     def _add_folders_above(self, path: bytes) -> bool:
         """Add those that are missing. Return False if the path lies behind a link or a file."""
         missing = []
-        while (path := posixpath.dirname(path) or ROOT) not in self.entries:
+        while (path := path.rpartition(b"/")[0] or ROOT) not in self.entries:
             missing.append(path)
         if self.entries[path].type != FOLDER:
             return False
-        self.entries.update((folder, BundleEntry(folder, FOLDER, 0o755)) for folder in missing)
+        for folder in missing:
+            self.entries[folder] = BundleEntry(folder, FOLDER, 0o755)
         return True
 
     def remove_position(self, position: int) -> None:

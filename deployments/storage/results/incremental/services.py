@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import posixpath
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import chain
 
 from django.utils import timezone
@@ -22,20 +21,17 @@ from deployments.storage.results.versions import list_job_versions
 
 def iter_manifest_lines(reader: ResultsReader, top: bytes) -> Iterator[bytes]:
     """Return the lines of the manifest for a name that the reader has resolved."""
-    version, entries = reader.version, list(reader.iter_entries(top))
-    uploaded = _find_uploaded_names(reader, top)
+    version, uploaded = reader.version, _find_uploaded_names(reader, top)
     header = ManifestHeader(
         version.digest,
         version.attempt,
         f"/{os.fsdecode(top)}",
-        len(entries),
+        len(reader.list_names(top)),
         knows_upload=uploaded is not None,
     )
     lines = (
-        ManifestEntry(
-            replace(entry, owner=None), _join_name(top, entry.path) in (uploaded or ())
-        ).to_json_line()
-        for entry in entries
+        ManifestEntry(entry, _join_name(top, entry.path) in uploaded if uploaded else False).to_json_line()
+        for entry in reader.iter_entries(top)
     )
     return chain([header.to_json_line()], lines)
 
@@ -80,18 +76,23 @@ def record_fetched_paths(reader: ResultsReader, identity: Identity, paths: Seque
 
     A copy on somebody else's disk is none that the owner could rely on.
     """
-    tops, version = set(map(_make_name, paths)), reader.version
-    lacking = {
-        name
-        for name, entry in reader.entries.items()
-        if entry.type == FILE and not any(_is_within(name, top) for top in tops)
-    }
-    if lacking and lacking - (_find_uploaded_names(reader, b"") or set()):
+    version = reader.version
+    if _has_output_outside(reader, set(map(_make_name, paths))):
         return False
     if identity.pk == version.allocation.deployment.owner_id:
         versions = list_job_versions(version.allocation).filter(digest=version.digest, fetched_at=None)
         versions.update(fetched_at=timezone.now())
     return True
+
+
+def _has_output_outside(reader: ResultsReader, tops: set[bytes]) -> bool:
+    def is_covered(name: bytes) -> bool:
+        return any(_is_within(name, top) for top in tops)
+
+    if all(is_covered(_make_name(place)) for place in reader.version.places if place):
+        return False  # without reading the list of all files
+    lacking = {name for name, entry in reader.entries.items() if entry.type == FILE and not is_covered(name)}
+    return bool(lacking and lacking - (_find_uploaded_names(reader, b"") or set()))
 
 
 def _make_name(path: str) -> bytes:

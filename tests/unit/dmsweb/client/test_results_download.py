@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import cProfile
 import io
 import json
 import os
+import pstats
 import random
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -47,7 +50,7 @@ class FakeSite:
 
     def open_transfer(self, resource: str, *, params: dict[str, str]) -> io.BytesIO:
         if resource.endswith("/manifest/"):
-            lines = self.lines or self._describe(params["path"])
+            lines = self.lines or self.describe(params["path"])
             header = ManifestHeader("0" * 64, 1, f"/work/{params['path']}", len(lines), knows_upload=True)
             return io.BytesIO(b"".join([header.to_json_line(), *lines]))
         if self.interrupt_after == 0:
@@ -57,7 +60,7 @@ class FakeSite:
         self.sent += chunks
         return io.BytesIO(encode_chunk_frames(chunks))
 
-    def _describe(self, path: str) -> list[bytes]:
+    def describe(self, path: str) -> list[bytes]:
         if not (self.work / path).exists():
             raise Refusal("no_results", "it was not there", status=409)
         bundle = scan_into_bundle(self.work / path, self.chunks.setdefault, dated=True).bundle
@@ -101,6 +104,18 @@ def test_chunks_that_are_here_do_not_travel(site: FakeSite) -> None:
         local = Path("out", file.name)
         assert (local.read_bytes(), local.stat().st_mtime_ns) == (file.read_bytes(), file.stat().st_mtime_ns)
     assert [path.read_bytes() for path in Path(".dms-results/earlier").glob("*/out/*")] == [A + B]
+
+
+def test_each_small_file_is_parsed_and_opened_once(site: FakeSite) -> None:
+    site.write({f"out/{number}": b"%d" % number for number in range(50)})
+    site.lines = site.describe("out")  # the site's own work must not be counted
+    with cProfile.Profile() as profile:
+        assert site.download() == (True, True)
+    calls = pstats.Stats(profile).get_stats_profile().func_profiles
+    assert calls["from_document"].ncalls == "51"
+    opens = sum(int(calls[name].ncalls) for name in calls if re.fullmatch(r"<built-in .*\.open>", name))
+    # Each one is opened a second time to flush it.
+    assert 100 < opens < 140
 
 
 def test_local_file_with_the_same_size_and_time_is_still_compared(site: FakeSite) -> None:

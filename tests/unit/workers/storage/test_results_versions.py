@@ -13,6 +13,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import ResultsVersion
+from deployments.spec.formats.archives import build_entry_header, set_entry_mtime
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
@@ -54,6 +55,31 @@ def test_archive_has_the_stored_files_from_any_offset(tmp_path, seed):
     assert reader.measure_archive(b"", b"") == len(whole)
     for offset in (*rng.sample(range(len(whole)), 10), len(whole) - 5, len(whole)):
         assert b"".join(reader.pack(b"", b"", offset)) == whole[offset:]
+
+
+@pytest.mark.parametrize("name", ["a", "n" * 100, "n" * 101, "ü"])
+@pytest.mark.parametrize(
+    ("size", "uid", "time"),
+    [
+        (0, 0, "0"),
+        (8**11 - 1, 8**7 - 1, "1700000000"),
+        (8**11, 0, "1"),
+        (1, 8**7, "1"),
+        (1, 0, "1.5"),
+        (1, 0, "9" * 10),
+    ],
+)
+def test_header_of_a_file_is_that_of_tarfile(name, size, uid, time):
+    info = tarfile.TarInfo(name)
+    info.mode, info.size, info.uid, info.gid = 0o640, size, uid, 7
+    set_entry_mtime(info, time)
+    header = build_entry_header(BundleEntry(b"a", FILE, 0o640, size), name.encode(), (uid, 7), time)
+    assert header == info.tobuf(tarfile.PAX_FORMAT)
+
+
+def test_entries_are_sorted_name_by_name(tmp_path):
+    reader = store_version(tmp_path, make_archive("0/a/z=1", "0/a b=2", "0/a.txt=3").read(), out="/out")
+    assert [entry.path for entry in reader.iter_entries(b"out")] == [b".", b"a", b"a/z", b"a b", b"a.txt"]
 
 
 def test_many_small_files_share_chunks_and_a_new_one_changes_few(tmp_path):
