@@ -11,11 +11,12 @@ Value = TypeVar("Value")
 
 
 class LruCache(Generic[Key, Value]):
-    """A cache of at most `size` entries that threads may share."""
+    """A cache of at most `size` entries that threads may share. An entry with a weight counts as so many."""
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._entries: OrderedDict[Key, Value] = OrderedDict()
+        self._entries: OrderedDict[Key, tuple[Value, int]] = OrderedDict()
+        self._weight = 0
         self._lock = Lock()
 
     def __len__(self) -> int:
@@ -24,20 +25,22 @@ class LruCache(Generic[Key, Value]):
     def get(self, key: Key) -> Value | None:
         """Return the entry of `key` and mark it as used; None if there is none."""
         with self._lock:
-            value = self._entries.get(key)
-            if value is not None:
-                self._entries.move_to_end(key)
-            return value
-
-    def put(self, key: Key, value: Value) -> None:
-        """Store `value` under `key`, and drop the least recently used entry if the cache is full."""
-        with self._lock:
-            self._entries[key] = value
+            if key not in self._entries:
+                return None
             self._entries.move_to_end(key)
-            if len(self._entries) > self._size:
-                self._entries.popitem(last=False)
+            return self._entries[key][0]
+
+    def put(self, key: Key, value: Value, *, weight: int = 1) -> None:
+        """Store `value` under `key`, and drop the least recently used entries if the cache is full."""
+        with self._lock:
+            self._weight += weight - self._entries.pop(key, (value, 0))[1]
+            self._entries[key] = (value, weight)
+            while self._weight > self._size:
+                _, (_, dropped_weight) = self._entries.popitem(last=False)
+                self._weight -= dropped_weight
 
     def clear(self) -> None:
         """Remove all entries."""
         with self._lock:
             self._entries.clear()
+            self._weight = 0

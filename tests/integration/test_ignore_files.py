@@ -6,6 +6,7 @@ import io
 import os
 import random
 import shutil
+import stat
 import subprocess
 import tarfile
 import threading
@@ -17,8 +18,7 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.entries import FILE
-from dmsweb.client.files.scan import TreeScanner
+from dmsweb.client.files.scan import TreeWalker
 from dmsweb.client.files.selection.complete import select_build_context
 
 ROUNDS = int(os.environ.get("DMS_IGNORE_ROUNDS", "60"))
@@ -106,12 +106,8 @@ def test_ignore_file_excludes_the_same_files_as_docker(engine: str, tmp_path: Pa
         subprocess.run(["docker", "build", tmp_path], env=environment, capture_output=True, timeout=60)
         (tmp_path / ".dockerignore").write_text("\n".join(lines))
         try:
-            entries = TreeScanner(
-                tmp_path,
-                lambda *_: None,
-                select_build_context(tmp_path, "Dockerfile", set()),
-            ).iter_entries()
-            ours = sorted(os.fsdecode(entry.path) for entry in entries if entry.type == FILE)
+            files = TreeWalker(tmp_path, select_build_context(tmp_path, "Dockerfile", set())).walk()
+            ours = sorted(os.fsdecode(file.path) for file in files if stat.S_ISREG(file.listed.mode))
         except Refusal:
             ours = None
         assert ours == Engine.sent, lines

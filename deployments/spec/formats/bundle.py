@@ -11,13 +11,14 @@ no step needs the whole list in memory.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from capabilities.rules.cache import LruCache
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
@@ -27,6 +28,7 @@ from deployments.spec.formats.entries import (
     BundleEntry,
     InvalidBundleError,
     is_digest,
+    require_within_bundle_limits,
     validate_entry_stream,
 )
 from deployments.spec.formats.repository import Repository
@@ -36,6 +38,8 @@ from node.volume.rules import JOB_CACHE_VOLUME
 CHUNKS_PER_REQUEST_MAX: Final = 4_000
 # The longest line: a file of 4 TiB.
 LINE_MAX: Final = 1 << 29
+# A process keeps the parsed entries of so much of the latest lists: about 30,000 files, in 20 MiB.
+CACHED_LIST_BYTES: Final = 8 << 20
 
 # The folder of an owner's travelling files, among that owner's volumes.
 FILES_VOLUME: Final = ".files"
@@ -89,17 +93,64 @@ class Bundle:
             raise InvalidBundleError(f"this is no bundle: {type(error).__name__}: {error}"[:200]) from None
         return bundle
 
-    def read_entries(self, read: ChunkLoader, *, most: int, most_bytes: int) -> Iterator[BundleEntry]:
-        """Yield the entries, whose chunks `read` returns; raise InvalidBundleError where they break a rule."""
-        entries = (BundleEntry.parse(line) for line in split_into_lines(map(read, self.list)))
-        count = size = 0
-        for entry in validate_entry_stream(entries, most=most, most_bytes=most_bytes):
-            if count == 0 and (entry.type == FILE) != (self.type == FILE):
+    def read_entries(
+        self, read: ChunkLoader, *, most: int, most_bytes: int, store: Hashable = None
+    ) -> Iterator[BundleEntry]:
+        """Yield the entries, whose chunks `read` returns; raise InvalidBundleError where they break a rule.
+
+        A chunk of the list that this process has lately validated for the same `store` is not parsed again.
+        """
+        count = links = size = 0
+        for section in _iter_sections(self.list, read, store):
+            if count == 0 and (section.entries[0].type == FILE) != (self.type == FILE):
                 raise InvalidBundleError(f"this is no {self.type}")
-            count, size = count + 1, size + entry.size
-            yield entry
+            count, links, size = count + len(section.entries), links + section.links, size + section.size
+            if self.type == FILE and count > 1:
+                raise InvalidBundleError("a single file has more than one entry")
+            require_within_bundle_limits(count + links, size, most, most_bytes)
+            yield from section.entries
+        if count == 0:
+            raise InvalidBundleError("there is no entry")
         if (count, size) != (self.entries, self.size):
             raise InvalidBundleError("the list of entries does not match the bundle")
+
+
+class _Section(NamedTuple):
+    """The valid entries that end in one chunk of a list, with the number of their `links` and their size."""
+
+    entries: tuple[BundleEntry, ...]
+    links: int
+    size: int
+
+
+# A chunk is valid behind an entry of a certain path and type. Stores share nothing, so that speed reveals nothing.
+_SECTIONS: Final = LruCache[tuple[Hashable, tuple[bytes, str] | None, str], _Section](CACHED_LIST_BYTES)
+
+
+def _iter_sections(chunks: Iterable[str], read: ChunkLoader, store: Hashable) -> Iterator[_Section]:
+    begun, last = bytearray(), None
+    for digest in chunks:
+        data = read(digest)  # also for a cached section, so that the loss of its chunk is noticed
+        lines, newline, rest = data.rpartition(b"\n")
+        if newline:
+            key, is_whole = (store, (last.path, last.type) if last else None, digest), not (begun or rest)
+            if not (is_whole and (section := _SECTIONS.get(key))):
+                section = _parse_section(bytes(begun) + lines, last)
+                if is_whole:
+                    _SECTIONS.put(key, section, weight=len(data))
+            yield section
+            begun, last = bytearray(), section.entries[-1]
+        begun += rest
+        if len(begun) > LINE_MAX:
+            raise InvalidBundleError("an entry is too long")
+    if begun:
+        raise InvalidBundleError("the list of entries ends in the middle")
+
+
+def _parse_section(lines: bytes, after: BundleEntry | None) -> _Section:
+    parsed = map(BundleEntry.parse, lines.split(b"\n"))
+    entries = tuple(validate_entry_stream(parsed, most=SIZE_MAX, most_bytes=SIZE_MAX, after=after))
+    return _Section(entries, sum(len(entry.links) for entry in entries), sum(entry.size for entry in entries))
 
 
 def _parse_origin(body: Any) -> Repository | None:
@@ -121,7 +172,7 @@ def compute_chunk_digest(data: bytes) -> str:
     return blake3(data).hexdigest()
 
 
-def split_into_chunks(blocks: Iterable[bytes]) -> Iterator[bytes]:
+def split_into_chunks(blocks: Iterable[bytes | bytearray]) -> Iterator[bytes]:
     """Yield the same bytes in pieces of the size of a chunk; only the last one may be smaller."""
     pending = bytearray()
     for block in blocks:

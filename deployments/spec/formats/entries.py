@@ -226,14 +226,16 @@ def include_external_links(entries: Iterable[BundleEntry]) -> list[BundleEntry]:
 
 
 def validate_entry_stream(
-    entries: Iterable[BundleEntry], *, most: int, most_bytes: int
+    entries: Iterable[BundleEntry], *, most: int, most_bytes: int, after: BundleEntry | None = None
 ) -> Iterator[BundleEntry]:
     """Yield the entries, and raise InvalidBundleError as soon as one breaks a rule of the whole.
 
     The order is that of the paths, name by name. So each folder comes before its content, and no path comes twice.
+    `after`: they continue the valid list of a folder, which has ended with this entry.
     """
-    last: tuple[bytes, ...] | None = None
-    folders: list[tuple[bytes, ...]] = []
+    last = after.path_segments if after else None
+    depth = len(after.path_segments) + (after.type == FOLDER) if after else 0
+    folders = [(last or ())[:length] for length in range(depth)]
     count = size = 0
     single = False
     for entry in entries:
@@ -253,13 +255,18 @@ def validate_entry_stream(
         if entry.type == FOLDER:
             folders.append(steps)
         count, size, last = count + 1 + len(entry.links), size + entry.size, steps
-        if count > most:
-            raise InvalidBundleError(f"there are more than {most} files and folders")
-        if size > most_bytes:
-            raise InvalidBundleError(f"the files have more than {most_bytes} bytes together")
+        require_within_bundle_limits(count, size, most, most_bytes)
         yield entry
     if last is None:
         raise InvalidBundleError("there is no entry")
+
+
+def require_within_bundle_limits(count: int, size: int, most: int, most_bytes: int) -> None:
+    """Raise InvalidBundleError if a bundle has too many entries or bytes."""
+    if count > most:
+        raise InvalidBundleError(f"there are more than {most} files and folders")
+    if size > most_bytes:
+        raise InvalidBundleError(f"the files have more than {most_bytes} bytes together")
 
 
 def align_entries_by_path(*lists: Iterable[BundleEntry]) -> Iterator[list[BundleEntry | None]]:

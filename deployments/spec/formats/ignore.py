@@ -63,6 +63,7 @@ class IgnorePatterns:
         self._taking = lru_cache(1_024)(
             lambda letter: self._build_step_mask(lambda step: _accepts_letter(step, letter))
         )
+        self._advance = lru_cache(4_096)(self._take_letter)
         self._inside = lru_cache(64)(self._enter_folder)
 
     def matches(self, path: str) -> bool:
@@ -107,7 +108,7 @@ class IgnorePatterns:
                 left_out = not exception
         return left_out, state, held
 
-    def _advance(self, state: int, letter: str) -> int:
+    def _take_letter(self, state: int, letter: str) -> int:
         staying = self._any if letter == "/" else self._any | self._stars
         return self._skip_empty_wildcards((state & self._taking(letter)) << 1 | state & staying)
 

@@ -1,6 +1,7 @@
 """Lets small files that lie beside each other share a chunk.
 
-Where a shared chunk ends follows from the names of the files, so a new file changes only the chunk in which it lies.
+Where a shared chunk ends follows from the name and the rough size of its last file, so a new or edited file changes
+only the chunk in which it lies.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from typing import Final
 from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, BundleEntry
 
-# On average so many small files share a chunk, unless it is full before.
+# On average so many files of 1 KiB share a chunk. Larger ones are fewer, because an edit sends the whole chunk again.
 FILES_PER_CHUNK: Final = 64
+WEIGHT_MAX_KIB: Final = 8
 # Entries wait until the chunk of the small files among them is complete.
 WAITING_MAX: Final = 1_000
 # Gets the name and the content of each chunk.
@@ -36,10 +38,17 @@ def pack_small_files(entries: Iterable[EntryWithContent], sink: ChunkSink) -> It
             continue
         waiting.append((entry, content))
         size += len(content)
-        if (content and zlib.crc32(entry.path) % FILES_PER_CHUNK == 0) or len(waiting) > WAITING_MAX:
+        if (content and is_boundary(entry.path, entry.size)) or len(waiting) > WAITING_MAX:
             yield from _pack_shared_chunk(waiting, sink)
             waiting, size = [], 0
     yield from _pack_shared_chunk(waiting, sink)
+
+
+def is_boundary(path: bytes, size: int = 0) -> bool:
+    """Say whether a shared chunk ends with this file. One that ends it without a size also does so with any."""
+    # The checksum alone is linear, so a long series of numbered names could have no boundary at all.
+    lot = (zlib.crc32(path) * 0x9E3779B1 >> 26) % FILES_PER_CHUNK
+    return lot == 0 or lot < min(size >> 10, WEIGHT_MAX_KIB)
 
 
 def _pack_shared_chunk(waiting: list[EntryWithContent], sink: ChunkSink) -> Iterator[BundleEntry]:

@@ -1,15 +1,22 @@
-"""Uploads files in chunks. It asks first which ones the site has, so it continues where an earlier upload ended."""
+"""Uploads files in chunks: only those that the site lacks, so it continues where an earlier upload ended."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.formats.bundle import encode_length_prefix
+from capabilities.rules.batches import split_into_batches
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX, encode_length_prefix
 from deployments.spec.formats.ignore import PathFilter
+from dmsweb.client.files.hash_cache import HashCache, locate_hash_cache
+from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.repository import RepositoryUpload, fetch_repository_on_site
 from dmsweb.client.files.scan import ScannedBundle, scan_into_bundle
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions, select_upload
@@ -23,6 +30,12 @@ PARALLEL_REQUESTS = 3
 GROUP_BYTES = 16 * MIB
 # So many groups at most are sent in vain when the site has them after all.
 UNASKED_MAX = 3
+# So much takes about as long to send as a question takes.
+UNASKED_BYTES = MIB // 2
+# The first scan trusts the cache, and the second sends what the site lacks. A damaged chunk may show only then.
+SCANS_MAX = 3
+MISSING: Final = "/dms/node/deployment/files/missing"
+COMPLETE: Final = "/dms/node/deployment/files/complete"
 
 
 def upload_path(
@@ -35,31 +48,39 @@ def upload_path(
     dated: bool = False,
     for_image: bool = False,
     owned: bool = False,
+    listings: Listings | None = None,
 ) -> ScannedBundle:
     """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
+    options = {"dated": dated, "owned": owned, "for_image": for_image}
+    scan = partial(scan_into_bundle, path, ignored=ignored, max_bytes=max_bytes, listings=listings, **options)
+    cache_file = locate_hash_cache(session.home, path, **options)
+    cache, sent = HashCache.load(cache_file), 0
     with session.output.track_transfer(f"uploading {name}") as progress:
-        sender = ChunkUploader(session, progress)
-        with sender:
-            scanned = scan_into_bundle(
-                path,
-                sender.add_chunk,
-                ignored=ignored,
-                max_bytes=max_bytes,
-                dated=dated,
-                owned=owned,
-                for_image=for_image,
-            )
-        retry_while_unreachable(
-            lambda: session.call("/dms/node/deployment/files/complete", {"Bundle": scanned.digest})
-        )
+        for scans_left in reversed(range(SCANS_MAX)):
+            sender = ChunkUploader(session, progress, expects_new_chunks=bool(cache.uploaded))
+            with sender:
+                scanned = scan(sender.add_chunk, cache=cache)
+            sent += sender.sent
+            try:
+                retry_while_unreachable(partial(session.call, COMPLETE, {"Bundle": scanned.digest}))
+                break
+            except Refusal as refusal:
+                if refusal.code != "files_missing" or not scans_left:
+                    raise
+            # The site has lost or cleaned up chunks, or the last upload went to another site.
+            cache = cache.exclude_chunks(set(_fetch_missing_chunks(session, cache.chunks)))
+    cache.save(cache_file)
     for text in scanned.left_out:
         session.output.log(f"{name}: left out: {text}")
-    if sender.sent > MIB:
+    if sent > MIB:
         total = scanned.bundle.size  # without the list of entries, which is sent, too
-        session.output.log(
-            f"uploaded {name}: {min(sender.sent, total) / MIB:.1f} of {total / MIB:.1f} MiB were new"
-        )
+        session.output.log(f"uploaded {name}: {min(sent, total) / MIB:.1f} of {total / MIB:.1f} MiB were new")
     return scanned
+
+
+def _fetch_missing_chunks(session: SiteSession, digests: Iterable[str]) -> Iterator[str]:
+    for batch in split_into_batches(digests, CHUNKS_PER_REQUEST_MAX):
+        yield from retry_while_unreachable(partial(session.call, MISSING, {"Parts": list(batch)}))["Missing"]
 
 
 def prepare_upload(
@@ -78,14 +99,27 @@ def upload_or_fetch_folder(
     if isinstance(upload, RepositoryUpload):
         fetched = fetch_repository_on_site(session, upload.address, include=upload.include)
         return fetched.digest, fetched.size
-    scanned = upload_path(session, upload.folder, str(upload.folder), ignored=upload.selection, dated=True)
+    scanned = upload_path(
+        session,
+        upload.folder,
+        str(upload.folder),
+        ignored=upload.selection,
+        dated=True,
+        listings=upload.listings,
+    )
     return scanned.digest, scanned.bundle.size
 
 
 class ChunkUploader:
-    """Sends the chunks that the site lacks, with several requests at a time."""
+    """Sends the chunks that the site lacks, with several requests at a time.
 
-    def __init__(self, session: SiteSession, progress: ByteCounter) -> None:
+    With `expects_new_chunks`, a small upload is sent without asking first.
+    """
+
+    def __init__(
+        self, session: SiteSession, progress: ByteCounter, *, expects_new_chunks: bool = False
+    ) -> None:
+        self._expects_new_chunks = expects_new_chunks
         self.sent = 0
         self._session = session
         self._progress = progress
@@ -114,7 +148,7 @@ class ChunkUploader:
         if digest not in self._held:
             self._held[digest] = data
             self._size += len(data)
-        if self._size >= GROUP_BYTES:
+        if self._size >= GROUP_BYTES or len(self._held) >= CHUNKS_PER_REQUEST_MAX:
             self._send()
 
     def _send(self) -> None:
@@ -131,12 +165,10 @@ class ChunkUploader:
 
     def _fetch_missing_digests(self, number: int, group: dict[str, bytes]) -> list[str]:
         """Return the chunks to send. While the site has none of them, it is asked less and less often."""
-        if number in self._unasked:
+        is_small_change = self._expects_new_chunks and sum(map(len, group.values())) <= UNASKED_BYTES
+        if is_small_change or number in self._unasked:
             return list(group)
-        response = retry_while_unreachable(
-            lambda: self._session.call("/dms/node/deployment/files/missing", {"Parts": list(group)})
-        )
-        missing: list[str] = response["Missing"]
+        missing = list(_fetch_missing_chunks(self._session, group))
         skipped = min(2 * len(self._unasked) + 1, UNASKED_MAX) if len(missing) == len(group) else 0
         self._unasked = range(number + 1, number + 1 + skipped)
         return missing

@@ -18,6 +18,7 @@ from deployments.spec.formats.repository import is_repository_address
 from deployments.spec.formats.selection.credentials import is_credential_path
 from deployments.spec.formats.selection.model import Omission, Purpose, Selection
 from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.hash_cache import HashCache, locate_hash_cache
 from dmsweb.client.files.ignore import read_ignore_file
 from dmsweb.client.files.repository import fetch_repository_on_site
 from dmsweb.client.files.scan import scan_into_bundle
@@ -61,6 +62,10 @@ class Uploads:
         self._include = include
         self._found: dict[tuple[Path, Purpose, str], PackedUpload] = {}
         self._reported: set[str] = set()
+
+    @property
+    def _home(self) -> Home:
+        return self.site.home if self.site else Home.from_environment()
 
     def detect_kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
@@ -138,9 +143,9 @@ class Uploads:
             owned = purpose is Purpose.COPY and sys.platform == "linux"
             try:
                 selection = self._select_files(path, purpose, dockerfile)
-                digest = scan_into_bundle(
-                    path, ignored=selection, dated=not for_image, owned=owned, for_image=for_image
-                ).digest
+                options = {"dated": not for_image, "owned": owned, "for_image": for_image}
+                cache = HashCache.load(locate_hash_cache(self._home, path, **options))
+                digest = scan_into_bundle(path, ignored=selection, cache=cache, **options).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
@@ -165,8 +170,7 @@ class Uploads:
             return None
         included = self._list_included_paths(path)
         if purpose is Purpose.UPLOAD:
-            home = self.site.home if self.site else Home.from_environment()
-            selection = select_upload_files(home, path, UploadOptions(required=sorted(included)))
+            selection = select_upload_files(self._home, path, UploadOptions(required=sorted(included)))
         elif purpose is Purpose.BUILD:
             selection = select_build_context(path, dockerfile, included)
         else:

@@ -220,7 +220,7 @@ class BundleStore:
     def read_entries(self, digest: str) -> Iterator[BundleEntry]:
         """Yield the entries of a bundle; raise MissingChunkError or Unfit."""
         return self.read_bundle(digest).read_entries(
-            self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes
+            self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes, store=self.root
         )
 
     def commit_bundle(self, digest: str, *, uploads: bool = True) -> Bundle:
@@ -229,12 +229,16 @@ class BundleStore:
         Without `uploads`, the site's storage does not get it yet.
         """
         bundle, stored = self.read_bundle(digest), self.site_storage
+        self.list_missing_chunks((digest, *bundle.list))  # this keeps them for a while
         elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
+        parts, stale_before = f"{self.root}/parts", time.time() - NUMBERS.files_clean_s / 2
         for chunk, size in iter_chunk_sizes(self.read_entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
-                status = self._get_chunk_path(chunk).stat()
+                status = os.stat(place := f"{parts}/{chunk[:2]}/{chunk}")  # noqa: PTH116 - a Path is slow
+                if status.st_mtime < stale_before:
+                    os.utime(place)  # nobody may have asked for it, and a cleanup must not take it now
             except FileNotFoundError:
                 if stored is None:
                     raise MissingChunkError(chunk) from None

@@ -43,7 +43,9 @@ class ResultsStore(BundleStore):
     def read_entries(self, digest: str) -> Iterator[BundleEntry]:
         """Yield the entries of a version; raise MissingChunkError or InvalidBundleError."""
         most = max(READABLE_COUNT, 2 * NUMBERS.results_max_count)
-        return self.read_bundle(digest).read_entries(self.read, most=most, most_bytes=SIZE_MAX)
+        return self.read_bundle(digest).read_entries(
+            self.read, most=most, most_bytes=SIZE_MAX, store=self.root
+        )
 
     def read_paths(self, digest: str) -> list[str] | None:
         """Return the path of `results` for each position of a version; None if it does not say, as those of 0.5."""

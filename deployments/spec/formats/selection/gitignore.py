@@ -6,11 +6,12 @@ so `!data` would bring back `data/a.log` in spite of `*.log`. Here, a pattern ha
 
 from __future__ import annotations
 
+import fnmatch
 import os
 import re
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import groupby
@@ -22,6 +23,8 @@ from deployments.spec.formats.ignore import recode_as_utf8
 GITIGNORE: Final = ".gitignore"
 GITIGNORE_MAX_BYTES: Final = 1 << 20
 _TRAILING_SPACES: Final = re.compile(r"(?<![\\ ]) +$|(?<=\\ ) +$")
+_PLAIN: Final = re.compile(r"/?[\w.$+~@-]+(/[\w.$+~@-]+)*", re.ASCII)
+_SIMPLE_NAME: Final = re.compile(r"([\w.$+~@,*?-]|\[\w+\])+", re.ASCII)
 _CHARACTER_CLASSES: Final = {
     "[:alnum:]": "a-zA-Z0-9",
     "[:alpha:]": "a-zA-Z",
@@ -44,7 +47,37 @@ class _Kind(NamedTuple):
 class _Pattern(NamedTuple):
     is_exception: bool
     kind: _Kind
-    expression: str
+    glob: str
+
+
+class _Globs:
+    """Patterns that are compared with the same text. Most are plain names or endings, which need no expression."""
+
+    def __init__(self, globs: Iterable[str], kind: _Kind, *, ignore_case: bool) -> None:
+        self._ignore_case = ignore_case
+        self._names: set[str] = set()
+        endings, expressions = [], []
+        for glob in globs:
+            text = glob.lower() if ignore_case else glob
+            if _PLAIN.fullmatch(glob):
+                self._names.add(text.removeprefix("/"))
+            elif not kind.is_anchored and glob[0] == "*" and _PLAIN.fullmatch(glob[1:]):
+                endings.append(text[1:])
+            elif _SIMPLE_NAME.fullmatch(glob):  # so the usual files do not need pathspec
+                expressions.append(fnmatch.translate(glob))
+            elif expression := _translate_glob(glob):
+                expressions.append(expression)
+        self._endings = tuple(endings)
+        flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)
+        self._expression = re.compile("|".join(expressions), flags) if expressions else None
+
+    def matches(self, text: str) -> bool:
+        plain = text.lower() if self._ignore_case else text
+        return (
+            plain in self._names
+            or plain.endswith(self._endings)
+            or bool(self._expression and self._expression.fullmatch(text))
+        )
 
 
 class GitPatterns:
@@ -53,24 +86,24 @@ class GitPatterns:
     def __init__(self, content: bytes, name: str, *, ignore_case: bool = False) -> None:
         if len(content) > GITIGNORE_MAX_BYTES:
             raise Refusal("invalid_ignore_file", f"{name} may have {GITIGNORE_MAX_BYTES >> 20} MiB")
-        flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)
-        # Neighbours with the same effect share their expressions, so that a path takes few comparisons.
-        self._groups: list[tuple[bool, _Kind, re.Pattern[str]]] = []
+        # Neighbours with the same effect are compared together, so that a path takes few steps. The last come first.
+        self._groups: list[tuple[bool, _Kind, _Globs]] = []
         for is_exception, patterns in groupby(_parse_patterns(content), lambda pattern: pattern.is_exception):
-            expressions = defaultdict[_Kind, list[str]](list)
+            globs_by_kind = defaultdict[_Kind, list[str]](list)
             for pattern in patterns:
-                expressions[pattern.kind].append(pattern.expression)
-            for kind, alternatives in expressions.items():
-                self._groups.append((is_exception, kind, re.compile("|".join(alternatives), flags)))
+                globs_by_kind[pattern.kind].append(pattern.glob)
+            for kind, globs in globs_by_kind.items():
+                self._groups.append((is_exception, kind, _Globs(globs, kind, ignore_case=ignore_case)))
+        self._groups.reverse()
+        self._file_groups = [group for group in self._groups if not group[1].is_for_folders]
 
     def find_verdict(self, path: str, *, is_folder: bool) -> bool | None:
         """Return whether the last matching pattern ignores the path; None if no pattern matches."""
-        path = _decode_bytewise(os.fsencode(path))
+        if not path.isascii():
+            path = _decode_bytewise(os.fsencode(path))
         name = path.rpartition("/")[2]
-        for is_exception, kind, expression in reversed(self._groups):
-            if (is_folder or not kind.is_for_folders) and expression.fullmatch(
-                path if kind.is_anchored else name
-            ):
+        for is_exception, kind, globs in self._groups if is_folder else self._file_groups:
+            if globs.matches(path if kind.is_anchored else name):
                 return not is_exception
         return None
 
@@ -81,19 +114,24 @@ def _decode_bytewise(text: bytes) -> str:
 
 
 def _parse_patterns(content: bytes) -> Iterator[_Pattern]:
-    from pathspec.patterns.gitignore.basic import GitIgnoreBasicPattern  # it is slow to import
-
     if b"\0" in content:  # Git finds nothing in UTF-16, but the author has meant these files to stay private
         content = recode_as_utf8(content)
     for line in _decode_bytewise(content.removeprefix("\ufeff".encode())).split("\n"):
         text = _TRAILING_SPACES.sub("", line.removesuffix("\r"))
         glob = text.removeprefix("!").removesuffix("/")
-        if text.startswith("#") or not glob.strip("/"):
-            continue
-        with suppress(ValueError, re.error):  # in Git, a malformed pattern matches nothing
-            if expression := GitIgnoreBasicPattern(_spell_for_whole_path(glob)).regex:
-                kind = _Kind(is_anchored="/" in glob, is_for_folders=text.endswith("/"))
-                yield _Pattern(text.startswith("!"), kind, expression.pattern)
+        if not text.startswith("#") and glob.strip("/"):
+            kind = _Kind(is_anchored="/" in glob, is_for_folders=text.endswith("/"))
+            yield _Pattern(text.startswith("!"), kind, glob)
+
+
+def _translate_glob(glob: str) -> str:
+    """Return the regular expression of a pattern; empty for a malformed one, which matches nothing in Git."""
+    from pathspec.patterns.gitignore.basic import GitIgnoreBasicPattern  # it is slow to import
+
+    with suppress(ValueError, re.error):
+        if expression := GitIgnoreBasicPattern(_spell_for_whole_path(glob)).regex:
+            return str(expression.pattern)
+    return ""
 
 
 def _spell_for_whole_path(glob: str) -> str:

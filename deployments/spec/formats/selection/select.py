@@ -46,6 +46,8 @@ TOOLING_NAMES: Final = frozenset({".git", ".venv", "__pycache__", RESULTS_FOLDER
 ENVIRONMENT_MARKERS: Final = frozenset({"pyvenv.cfg", "conda-meta"})
 # UTF-16 has null bytes, and a carriage return alone ends no line for Docker.
 _UNREADABLE_FOR_DOCKER: Final = re.compile(rb"\0|\r[^\r\n]")
+# Most paths have no reason, and each operation on a flag takes a microsecond.
+_NONE: Final = Reason.NONE
 _UNINTENDED: Final = Reason.GITIGNORE | Reason.RESULT
 _BY_NATURE: Final = Reason.CREDENTIAL | Reason.TOOLING
 
@@ -75,6 +77,7 @@ class _Selector:
         self._is_upload = request.purpose is Purpose.UPLOAD
         self._dmsignore = self._load_patterns(DMSIGNORE) if request.uses_dmsignore else None
         self._ignored, self._excluded = self._load_ignore_rules()
+        self._has_patterns = bool(self._ignored.files or self._excluded.files)
         self._exceptions = self._dmsignore.literal_exceptions if self._dmsignore else set()
         self._included = {*request.included, *filter(None, self._excluded.keep)}
         self._above_included = _list_parents([*self._included, *self._exceptions])
@@ -127,7 +130,7 @@ class _Selector:
             reasons = self._find_reasons(path, entry, context)
             if entry.is_folder:
                 self._visit_subfolder(path, reasons, context)
-            elif remaining := reasons and self._apply_waivers(path, reasons, context):
+            elif reasons is not _NONE and (remaining := self._apply_waivers(path, reasons, context)):
                 self._selection.omissions.append(Omission(path, False, remaining))
             else:
                 self._selection.sent[path] = entry.size
@@ -155,8 +158,10 @@ class _Selector:
             omissions[omitted_before:] = [Omission(path, True, remaining)]
 
     def _find_reasons(self, path: str, entry: FolderEntry, context: _Context) -> Reason:
-        reasons, encoded, git = context.inherited, os.fsencode(path), context.git
-        if self._ignored.matches(encoded) or self._excluded.matches(encoded):
+        reasons, git = context.inherited, context.git
+        if self._has_patterns and (
+            self._ignored.matches(encoded := os.fsencode(path)) or self._excluded.matches(encoded)
+        ):
             reasons |= Reason.IGNORE_FILE
         if is_credential_path(path) or (
             entry.size and needs_content_check(path) and self._source.has_credential_content(path)
@@ -166,7 +171,8 @@ class _Selector:
             reasons |= Reason.TOOLING
         if path in self._request.results and not (git and git.is_tracked(path)):  # as after a formatter
             reasons |= Reason.RESULT
-        if git and (Reason.GITIGNORE in reasons or git.matches(path, is_folder=entry.is_folder)):
+        is_git_ignored = reasons is not _NONE and Reason.GITIGNORE in reasons
+        if git and (is_git_ignored or git.matches(path, is_folder=entry.is_folder)):
             reasons = reasons & ~Reason.GITIGNORE if git.is_tracked(path) else reasons | Reason.GITIGNORE
         return reasons
 
@@ -177,7 +183,7 @@ class _Selector:
 
     def _apply_waivers(self, path: str, reasons: Reason, context: _Context) -> Reason:
         """Return the reasons that remain."""
-        if self._excluded.matches(os.fsencode(path)):
+        if reasons is _NONE or self._excluded.matches(os.fsencode(path)):
             return reasons
         return reasons & ~(context.waived | self._find_waivers(path, reasons))
 

@@ -13,39 +13,52 @@ from deployments.spec.formats.selection.credentials import CONTENT_READ_BYTES, h
 from deployments.spec.formats.selection.gitignore import GitScope
 from deployments.spec.formats.selection.model import FolderEntry
 from dmsweb.client.files.ignore import read_ignore_file
+from dmsweb.client.files.listing import Listings, list_folder
 from dmsweb.client.files.selection.git import find_nested_scope, load_top_scope
 from workers.storage.browse.tree import format_file_name
 
 
 class LocalFolder:
-    """Implements `FolderSource`. With `only`, the folder seems to hold nothing but these paths, and is not listed."""
+    """Implements `FolderSource`. With `only`, the folder seems to hold nothing but these paths, and is not listed.
+
+    `listings` gets what it has listed, for a scan that follows at once.
+    """
 
     def __init__(
-        self, top: Path, only: Collection[str] | None = None, *, skips_unreadable: bool = False
+        self,
+        top: Path,
+        only: Collection[str] | None = None,
+        *,
+        skips_unreadable: bool = False,
+        listings: Listings | None = None,
     ) -> None:
+        self._listings = listings
         self._skips_unreadable = skips_unreadable
         self._top = top
         self._only = only
 
     def list_entries(self, folder: str) -> list[FolderEntry]:
         """Return the content of a folder by name. Raises Refusal if it cannot be read."""
-        place, entries = os.path.join(self._top, folder), []  # noqa: PTH118 - a Path for each file is slow
+        path = os.fsencode(folder)
         try:
-            for name in sorted(self._list_names(folder)):
-                with suppress(FileNotFoundError):  # it has just been deleted
-                    status = os.lstat(place + name)
-                    size = status.st_size if stat.S_ISREG(status.st_mode) else 0
-                    entries.append(FolderEntry(name, stat.S_ISDIR(status.st_mode), size))
+            files = list_folder(os.fsencode(self._top) + b"/" + path, self._list_only_names(folder))
         except OSError as error:
-            if not self._skips_unreadable:
-                detail = f"{format_file_name(str(error.filename))}: {error.strerror}"
-                raise Refusal("unreadable_file", detail) from None
-        return entries
+            if self._skips_unreadable:
+                return []
+            detail = f"{format_file_name(os.fsdecode(error.filename))}: {error.strerror}"
+            raise Refusal("unreadable_file", detail) from None
+        if self._listings is not None:
+            self._listings[path] = files
+        return [
+            FolderEntry(os.fsdecode(name), stat.S_ISDIR(mode), size if stat.S_ISREG(mode) else 0)
+            for name, mode, size, _ in files
+        ]
 
-    def _list_names(self, folder: str) -> Collection[str]:
+    def _list_only_names(self, folder: str) -> set[bytes] | None:
         if self._only is None or any(folder.startswith(f"{path}/") or not path for path in self._only):
-            return os.listdir(self._top / folder)  # noqa: PTH208
-        return {path.removeprefix(folder).partition("/")[0] for path in self._only if path.startswith(folder)}
+            return None
+        below = (path.removeprefix(folder) for path in self._only if path.startswith(folder))
+        return {os.fsencode(path.partition("/")[0]) for path in below}
 
     def read_ignore_file(self, path: str) -> bytes | None:
         """Return the content of a file; None if there is none. Raises Refusal if it cannot be read."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
@@ -12,6 +12,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.selection.model import Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
+from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.selection.download_history import load_results, open_download_history
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.named_paths import (
@@ -61,6 +62,8 @@ class SelectedUpload:
     folder: Path
     selection: Selection
     options: UploadOptions
+    # The selection has listed these folders. The upload takes them out.
+    listings: Listings = field(default_factory=dict)
 
     def explain_missing_paths(self, output: str) -> str:
         """Return how to send what a failed job's last output names; empty if all of that has travelled."""
@@ -78,7 +81,8 @@ class SelectedUpload:
 
 def select_upload(session: SiteSession, folder: Path, options: UploadOptions) -> SelectedUpload:
     """Decide what travels, and say what does not. Raises Refusal if it is too much, before any file is read."""
-    selection = select_upload_files(session.home, folder, options)
+    listings: Listings = {}
+    selection = select_upload_files(session.home, folder, options, listings)
     require_within_limits(selection, f"the folder {folder}")
     if line := describe_omissions(folder, selection.omissions):
         session.output.log(line)
@@ -90,7 +94,7 @@ def select_upload(session: SiteSession, folder: Path, options: UploadOptions) ->
             f"{format_include_options(folder, [path])} sends it",
         )
     _mark_sent_results(session, folder, selection)
-    return SelectedUpload(folder, selection, options)
+    return SelectedUpload(folder, selection, options, listings)
 
 
 def _mark_sent_results(session: SiteSession, folder: Path, selection: Selection) -> None:
@@ -101,7 +105,9 @@ def _mark_sent_results(session: SiteSession, folder: Path, selection: Selection)
                 history.mark_as_input(top / path)
 
 
-def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Selection:
+def select_upload_files(
+    home: Home, folder: Path, options: UploadOptions, listings: Listings | None = None
+) -> Selection:
     """Return what travels. `home` has the list of earlier results. Raises Refusal."""
     included = add_link_targets(folder, {*require_included_paths(folder, options.include), *options.required})
     request = SelectionRequest(
@@ -110,7 +116,8 @@ def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Sel
         results=load_results(home, folder),
         uses_dockerignore=options.uses_dockerignore,
     )
-    return select_files(LocalFolder(folder, included if options.is_required_only else None), request)
+    only = included if options.is_required_only else None
+    return select_files(LocalFolder(folder, only, listings=listings), request)
 
 
 def _find_arguments(folder: Path, words: Sequence[str], options: UploadOptions) -> set[str]:
