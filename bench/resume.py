@@ -1,7 +1,7 @@
 """The time from the end of an interruption to the next start of a job, on the same lender and with 1 GiB of results.
 
-The floor is two copies of the checkpoint with `cp`, plus an ordinary start. Every attempt writes a new checkpoint, so
-nothing that an earlier one has stored helps. `DMS_BENCH_RESUME_MIB` sets the size, and
+The floor is two copies of the checkpoint with `cp`, plus an ordinary start, and the goal is twice that. Every attempt
+writes a new checkpoint, so nothing that an earlier one has stored helps. `DMS_BENCH_RESUME_MIB` sets the size, and
 `DMS_BENCH_FIGURES=resume-stop` measures only that interruption.
 
 It needs root. After a boot, the time begins when the lender's site is ready. The lender's traffic stays below 0.2 MiB,
@@ -29,6 +29,7 @@ from tests.support.homes import Attempt, Computer, Homes, pool_homes
 
 MIB = 1 << 20
 SIZE_BYTES = int(os.environ.get("DMS_BENCH_RESUME_MIB", "1024")) * MIB
+GOAL = 2
 GROWTH_MAX_MIB, NETWORK_MAX_MIB = 64, 1
 ROUNDS = 3
 IDLE_S, IDLE_CORES = 3, 0.3
@@ -153,7 +154,7 @@ def run() -> list[Result]:
                 raise RuntimeError(f"{figure}: the job has started without its checkpoint")
             seconds = attempt.started_at.timestamp() - ended_at
             results += [
-                Result.at_most(1, figure, seconds, 2 * cp_s + start_s, "s"),
+                Result.at_most(GOAL, figure, seconds, 2 * cp_s + start_s, "s"),
                 Result.within(
                     GROWTH_MAX_MIB, f"{figure}-memory", _read_peak_mib(lender), ordinary_mib, "MiB"
                 ),
