@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import shutil
 from types import SimpleNamespace
 
@@ -10,25 +11,33 @@ import pytest
 from django.apps import apps
 from django.db import connection
 from django.utils import timezone
+from docker import APIClient
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
+from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation, ResultsVersion
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
-from tests.support import archives
+from node.machine.rules.engines import EngineTraits
+from tests.support import archives, runner
 from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
 from tests.support.resumed_jobs import TRAIN, build_job, read_output, run_attempt, start
+from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
+from workers.storage.files import inputs
+from workers.storage.files.fetcher import BundleFetcher
+from workers.storage.results import restoring
 from workers.storage.results.checkpoints import choose_checkpoint
 from workers.storage.results.store import ResultsStore
 from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
 
 __all__ = ["executor", "node"]
+MIB = 1 << 20
 pytestmark = [
     pytest.mark.ci,
     pytest.mark.django_db(transaction=True),
@@ -189,3 +198,74 @@ def test_restored_checkpoints_keep_their_order_by_change_time(node):
     for pattern in ("out/step_{}", "out/{}.pt"):
         oldest, middle, newest = (times[pattern.format(step)] for step in (900, 1000, 1100))
         assert oldest < middle < newest
+
+
+@pytest.fixture
+def engine_bytes(monkeypatch):
+    """Count the bytes of all archives that pass through the engine. Files of 1 MiB count as large."""
+    counts = []
+
+    def count(chunks):
+        for chunk in chunks:
+            counts.append(len(chunk))
+            yield chunk
+
+    def put_counted(client, container, path, data):
+        return put_archive(client, container, path, data if isinstance(data, bytes) else count(data))
+
+    put_archive, stream_archive = APIClient.put_archive, archive._stream_archive
+    monkeypatch.setattr(APIClient, "put_archive", put_counted)
+    monkeypatch.setattr(archive, "_stream_archive", lambda *arguments: count(stream_archive(*arguments)))
+    for module in (host_files, restoring):
+        monkeypatch.setattr(module, "LARGE_FILE_BYTES", MIB)
+    return counts
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_large_results_return_unchanged_with_and_without_the_engine(
+    node, docker_client, engine_bytes, monkeypatch, is_direct
+):
+    if not is_direct:
+        monkeypatch.setattr(host_files.HostPath, "find", lambda *_: None)
+    elif os.geteuid() or not EngineTraits.from_engine_info({}, docker_client.info()).has_whole_layers:
+        pytest.skip("the site cannot open the files of a container")
+    script = f"""if [ ! -d out/sub ]; then
+            rm out/uploaded; mkdir out/sub; ln -s /etc out/link; echo small > out/2.pt
+            for name in 1.pt 3.pt sub/4.pt; do head -c {2 * MIB + 7} /dev/urandom > out/$name; done
+            chown 7:8 out/1.pt; chmod 440 out/3.pt
+            for step in 1 2 3; do touch -d @160000000$step out/$step.pt; done; touch -d @1500000000 out/sub out
+        fi
+        stat -c '%n %a %u:%g %Y' out out/sub out/*.pt out/sub/*; md5sum out/*.pt out/sub/*; readlink out/link
+        stat -c '%z' out/*.pt >&2; exit 1"""
+    owner = factories.make_owner()
+    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
+
+    before = read_output(run_attempt(deployment))
+    job = start(deployment, resume=True)
+
+    assert read_output(job) == before and "out/1.pt 644 7:8 1600000001" in before
+    oldest, middle, newest = (get_attempt_folder(job, job.attempt) / "stderr.log").read_text().splitlines()
+    assert oldest < middle < newest
+    assert (sum(engine_bytes) < MIB) == is_direct
+
+
+def test_damaged_chunks_of_results_are_fetched_again_at_the_next_try(node, monkeypatch):
+    owner = factories.make_owner()
+    script = f"[ -f out/model ] || head -c {2 * MIB} /dev/urandom > out/model; md5sum out/model; exit 1"
+    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
+    job = run_attempt(deployment)
+    before, store = read_output(job), ResultsStore.for_job(job)
+    [model] = (entry for entry in store.read_entries(job.results_versions.get().digest) if entry.size > MIB)
+    originals = {chunk: store.read(chunk) for chunk in model.chunks}
+    for chunk in model.chunks[1:]:
+        store._get_chunk_path(chunk).write_bytes(bytes(len(originals[chunk])))
+    monkeypatch.setattr(inputs, "is_handed_over", lambda version: True)
+    monkeypatch.setattr(inputs, "find_chunk_source", lambda allocation: object())
+    monkeypatch.setattr(BundleFetcher, "fetch_missing", lambda *_: store.write_chunks(originals))
+
+    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=True)
+    deployment_advance(deployment.pk)
+    runner.start_allocation(job.pk)
+
+    assert "missing or damaged" in deployment.allocations.get().progress
+    assert read_output(run_attempt(deployment)) == before

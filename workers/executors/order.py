@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -42,6 +42,8 @@ class ContainerView:
     read: Callable[[str], Iterator[bytes] | None]
     working_directory: str = "/"
     mount_points: tuple[str, ...] = ()
+    # Writes the content of an empty file that an archive has created. If it returns False, an archive has to bring it.
+    fill: Callable[[str, Iterable[bytes]], bool] = lambda path, content: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,8 @@ UnnamedVolumeFactory = Callable[[Sequence[str]], tuple[Mount, ...]]
 # Yields a tar archive to unpack at `/`.
 ArchiveFactory = Callable[[ContainerView], Iterator[bytes]]
 VOLUME_SEED_PATH = "/.dms/volume"
+# From this size on, `ContainerView.fill` is worth a further archive.
+LARGE_FILE_BYTES = 16 << 20
 
 
 class BuildContext(Protocol):

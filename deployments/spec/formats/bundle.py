@@ -176,10 +176,12 @@ def split_into_chunks(blocks: Iterable[bytes | bytearray]) -> Iterator[bytes]:
     """Yield the same bytes in pieces of the size of a chunk; only the last one may be smaller."""
     pending = bytearray()
     for block in blocks:
-        pending += block
-        while len(pending) >= BUNDLE_CHUNK_BYTES:
-            yield bytes(pending[:BUNDLE_CHUNK_BYTES])
-            del pending[:BUNDLE_CHUNK_BYTES]
+        rest = memoryview(block)
+        while len(rest) >= (lacking := BUNDLE_CHUNK_BYTES - len(pending)):
+            yield b"".join((pending, rest[:lacking]))
+            pending, rest = bytearray(), rest[lacking:]
+        pending += rest
+        rest.release()  # its owner may resize the block
     if pending:
         yield bytes(pending)
 

@@ -60,6 +60,7 @@ class EngineTraits:
 
     `containerd_store`: one name and id stand for all platforms of an image, and each layer is kept packed, too.
     `cdi_devices`: the names of the devices that the engine reports; Podman reports none.
+    `has_whole_layers`: the overlay folder of a container has all that it has written or moved.
     """
 
     podman: bool = False
@@ -70,6 +71,8 @@ class EngineTraits:
     root: str = ""
     containerd_socket: str = ""
     cdi_devices: frozenset[str] = frozenset()
+    has_whole_layers: bool = False
+    remaps_users: bool = False
 
     @classmethod
     def from_engine_info(cls, version: Mapping[str, Any], info: Mapping[str, Any]) -> EngineTraits:
@@ -80,12 +83,14 @@ class EngineTraits:
         return cls(
             podman=any("podman" in part for part in parts),
             rootless="name=rootless" in security,
+            remaps_users="name=userns" in security,
             selinux="name=selinux" in security,
             version=str(version.get("Version") or ""),
             containerd_store=any(text.startswith("io.containerd.snapshotter") for text in status),
             root=str(info.get("DockerRootDir") or ""),
             containerd_socket=str((info.get("Containerd") or {}).get("Address") or ""),
             cdi_devices=frozenset(str(device.get("ID")) for device in info.get("DiscoveredDevices") or ()),
+            has_whole_layers=["Native Overlay Diff", "true"] in (info.get("DriverStatus") or ()),
         )
 
     @property

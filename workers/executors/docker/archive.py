@@ -1,4 +1,4 @@
-"""Reads files and folders of a container, running or not, through the engine."""
+"""Reads files and folders of a container, running or not."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from docker.errors import NotFound
 from workers.executors.base import AbsentPathError, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.host_files import HostPath
 from workers.executors.docker.rules.documents import Container
 from workers.executors.docker.starting.job_cache import find_cache_folder
 from workers.executors.docker.starting.subpaths import hold_subpath_mounts
@@ -24,6 +25,9 @@ def open_container_archive(engine: Engine, document: Container, path: str) -> tu
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     folder = str((document.get("Config") or {}).get("WorkingDir") or "/")
     absolute_path = posixpath.normpath(posixpath.join("/", folder, path))
+    on_host = HostPath.find(engine, document, absolute_path)
+    if on_host and (packed := on_host.open_archive(posixpath.basename(absolute_path))):
+        return absolute_path, packed
     if cache := find_cache_folder(document):
         create_cache_folder(cache)  # the engine mounts it also into a kept container, which has outlived it
     chunks = _stream_archive(engine, document, absolute_path, absolute_path)

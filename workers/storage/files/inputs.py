@@ -174,11 +174,13 @@ def _fetch_earlier_results(
     request: ExecutionRequest, allocation: Allocation, digest: str, source: ChunkSource | None
 ) -> EarlierResults:
     store = ResultsStore.for_job(allocation)
+    # The copy checks each chunk, and deletes a damaged one. Only the try after that looks for others.
+    is_damaged = source is not None and store.has_bundle(digest) and not store.list_bundle_files(digest)
 
     def load() -> EarlierResults:
-        if source is not None:  # only then can a damaged chunk be replaced
+        if is_damaged:
             store.verify(digest, request.progress)
-        return EarlierResults.load(allocation, digest)
+        return EarlierResults.load(allocation, digest, is_refetchable=source is not None)
 
     try:
         return fetch_bundle_and_run(

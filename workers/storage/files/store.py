@@ -482,8 +482,8 @@ class BundleStore:
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
             before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
-            held = max(0, before + self._sum_sibling_sizes() - self.results_bytes)
             is_limited = self.enforces_limits and not anew and size > 0
+            held = max(0, before + self._sum_sibling_sizes() - self.results_bytes) if is_limited else 0
             if is_limited and held + size > NUMBERS.files_of_owner_max_bytes:
                 max_bytes = NUMBERS.files_of_owner_max_bytes
                 raise Refusal(

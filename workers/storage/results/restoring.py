@@ -9,10 +9,11 @@ import json
 import os
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain, pairwise
 from pathlib import PurePosixPath
 from typing import Final, Self
 
@@ -30,7 +31,8 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.restore_order import split_by_change_order
 from deployments.spec.formats.results import ORIGINALS_FILE
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.order import ArchiveFactory, ContainerView
+from workers.executors.order import LARGE_FILE_BYTES, ArchiveFactory, ContainerView
+from workers.storage.files.store import MissingChunkError
 from workers.storage.files.trees import stream_bundle_archive
 from workers.storage.results.changes import fingerprint_entry, load_uploaded_entries
 from workers.storage.results.store import ResultsStore
@@ -53,9 +55,11 @@ class EarlierResults:
     store: ResultsStore
     digest: str
     entries_by_path: dict[str, list[BundleEntry]]
+    # Whether another node or site can replace a damaged chunk.
+    is_refetchable: bool
 
     @classmethod
-    def load(cls, allocation: Allocation, digest: str) -> Self:
+    def load(cls, allocation: Allocation, digest: str, *, is_refetchable: bool = False) -> Self:
         """Read a version that this node has. Raise Refusal."""
         spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
         kept = [_locate_path(allocation, path) for path in spec.results]
@@ -82,7 +86,7 @@ class EarlierResults:
             for path, entries in entries_by_path.items()
             if not is_at_or_below(_locate_path(allocation, path), list(links))
         }
-        return cls(allocation, store, digest, safe)
+        return cls(allocation, store, digest, safe, is_refetchable)
 
     @property
     def replaced_paths(self) -> list[str]:
@@ -101,9 +105,9 @@ class EarlierResults:
         ]
         parts += ((path, self.entries_by_path[path]) for path in replaced_paths)
         return [
-            (path, partial(self._stream_archive, path, batch, mounted))
+            (path, partial(self._open_archive, path, earlier, batch, mounted))
             for path, entries in parts
-            for batch in split_by_change_order(entries)
+            for earlier, batch in pairwise([[], *_split_into_archives(entries)])
         ]
 
     def _list_uncorrected(self, path: str) -> list[BundleEntry]:
@@ -129,26 +133,77 @@ class EarlierResults:
                 return originals
         return {}
 
-    def _stream_archive(
-        self, path: str, entries: Sequence[BundleEntry], mounted: Sequence[str], inside: ContainerView
+    def _open_archive(
+        self,
+        path: str,
+        earlier: Sequence[BundleEntry],
+        entries: Sequence[BundleEntry],
+        mounted: Sequence[str],
+        inside: ContainerView,
     ) -> Iterator[bytes]:
-        """Yield an archive of some entries of one path. They keep their owners if the job runs as root."""
+        """Fill the large files of the `earlier` archive, and return the next one, in which large files are empty.
+
+        So the engine decides where a file lands and whose it is, but need not carry its content.
+        """
         destination = resolve_result_path(path, inside)
-        covered = [
-            place
-            for place in mounted
-            if is_at_or_below(place, [destination]) or is_at_or_below(destination, [place])
-        ]
-        selected = (
-            replace(entry, owner=entry.owner if entry.owner and inside.user[0] == 0 else inside.user)
-            for entry in entries
-            if not (covered and is_at_or_below(f"{destination}/{decode_file_name(entry.path)}", covered))
+        with self._translate_refusal():
+            unfilled = [
+                entry
+                for entry in _select_entries(filter(_is_large, earlier), destination, mounted, inside)
+                if not inside.fill(_locate_entry(destination, entry), self.store.content(entry))
+            ]
+        following = (
+            replace(entry, size=0, chunks=()) if _is_large(entry) else entry
+            for entry in _select_entries(entries, destination, mounted, inside)
         )
+        return self._stream_archive(destination, chain(unfilled, following), inside)
+
+    def _stream_archive(
+        self, destination: str, entries: Iterable[BundleEntry], inside: ContainerView
+    ) -> Iterator[bytes]:
+        with self._translate_refusal():
+            yield from stream_bundle_archive(self.store, self.digest, destination, inside, entries)
+
+    @contextmanager
+    def _translate_refusal(self) -> Iterator[None]:
         try:
-            yield from stream_bundle_archive(self.store, self.digest, destination, inside, selected)
+            yield
         except Refusal as refusal:
             detail = f"its earlier results cannot be read: {refusal.detail}"
+            if self.is_refetchable and isinstance(refusal, MissingChunkError):
+                raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
             raise ExecutorError(Cause.RESULTS_INCOMPLETE, detail) from None
+
+
+def _split_into_archives(entries: Sequence[BundleEntry]) -> Iterator[list[BundleEntry]]:
+    """Yield the entries of each archive. One ends after large files, which are filled before anything newer comes."""
+    for batch in split_by_change_order(entries):
+        ends = [at for at in range(1, len(batch)) if _is_large(batch[at - 1]) and not _is_large(batch[at])]
+        yield from (batch[start:end] for start, end in pairwise([0, *ends, len(batch)]))
+        if batch and _is_large(batch[-1]):
+            yield []
+
+
+def _is_large(entry: BundleEntry) -> bool:
+    return entry.size >= LARGE_FILE_BYTES
+
+
+def _select_entries(
+    entries: Iterable[BundleEntry], destination: str, mounted: Sequence[str], inside: ContainerView
+) -> Iterator[BundleEntry]:
+    """Yield the entries that no mount covers. They keep their owners if the job runs as root."""
+    covered = [
+        place
+        for place in mounted
+        if is_at_or_below(place, [destination]) or is_at_or_below(destination, [place])
+    ]
+    for entry in entries:
+        if not (covered and is_at_or_below(_locate_entry(destination, entry), covered)):
+            yield replace(entry, owner=entry.owner if entry.owner and inside.user[0] == 0 else inside.user)
+
+
+def _locate_entry(destination: str, entry: BundleEntry) -> str:
+    return posixpath.normpath(f"{destination}/{decode_file_name(entry.path)}")
 
 
 def _locate_path(allocation: Allocation, path: str) -> str:

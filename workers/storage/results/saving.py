@@ -101,7 +101,8 @@ def _write_version(
     """Store the bundle. Return what it has, its digest, and the paths that are not whole in it."""
     spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
     lacking: list[str] = []
-    with ResultsBuilder(store, neighbor=ResultsStore(get_snapshot_folder(allocation))) as builder:
+    snapshots = ResultsStore(get_snapshot_folder(allocation))
+    with ResultsBuilder(store, neighbor=snapshots) as builder, store.flush_meanwhile():
         collector = ResultsCollector(
             builder, store, alive, can_wait=can_wait, withheld=list_secret_paths(spec)
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
@@ -28,6 +29,7 @@ from workers.storage.files.store import BundleStore
 # Twice the default of `results_max_count`. A lower limit must not make stored versions unreadable.
 READABLE_COUNT: Final = 2_000_000
 WRITERS_LOCK: Final = "writers"
+FLUSH_PAUSE_S: Final = 0.1
 
 
 class ResultsStore(BundleStore):
@@ -58,12 +60,31 @@ class ResultsStore(BundleStore):
     def make_durable(self, digest: str) -> None:
         """Write a complete version to the disk. Otherwise a power cut could leave its row without its content."""
         self.mark_transient(digest)
+        self._flush()
+        self._schedule_measurement()
+
+    @contextmanager
+    def flush_meanwhile(self) -> Iterator[None]:
+        """Let the disk work while a large version is written, so that `make_durable` has little left to wait for."""
+        is_done = threading.Event()
+
+        def flush_until_done() -> None:
+            while not is_done.wait(FLUSH_PAUSE_S):
+                with suppress(OSError):
+                    self._flush()
+
+        threading.Thread(target=flush_until_done, name="results-flush", daemon=True).start()
+        try:
+            yield
+        finally:
+            is_done.set()
+
+    def _flush(self) -> None:
         folder = os.open(self.root, os.O_RDONLY)
         try:
             sync_file_system(folder)
         finally:
             os.close(folder)
-        self._schedule_measurement()
 
     def discard_unused(self, digests: Iterable[str], before: float) -> None:
         """Delete those of the bundles that nothing needs, except for the chunks that were used since `before`."""

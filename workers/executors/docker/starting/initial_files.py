@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 
@@ -10,6 +10,7 @@ from docker.errors import NotFound
 
 from node.workers.progress import ByteProgress
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.host_files import HostPath
 from workers.executors.docker.rules import container as provision
 from workers.executors.order import ContainerView, ExecutionRequest
 
@@ -31,10 +32,18 @@ def put_initial_files(engine: Engine, request: ExecutionRequest, container: str)
     if request.copies:
         with engine.translate_errors("copying files"):
             mount_points = tuple(mount.destination for mount in request.mounts)
-            view = replace(open_container_view(engine, container), mount_points=mount_points)
             progress = ByteProgress("copying files", request.progress)
+            fill = partial(_fill_file, engine, container, progress)
+            view = replace(open_container_view(engine, container), mount_points=mount_points, fill=fill)
             for _, archive in request.copies:
                 client.put_archive(container, "/", progress.count(archive(view)))
+
+
+def _fill_file(
+    engine: Engine, container: str, progress: ByteProgress, path: str, content: Iterable[bytes]
+) -> bool:
+    on_host = HostPath.find(engine, engine.client().inspect_container(container), path)
+    return on_host is not None and on_host.fill(progress.count(content))
 
 
 def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> None:
