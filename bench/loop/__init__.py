@@ -2,8 +2,10 @@
 
     figure            project and machine                      compared with
     loop-own          500 files, own machine                   the floor: rsync, `docker run`, rsync back
+    loop-ray          the same                                 Ray Jobs, with a cached environment
     loop-own-files    5,000 files                              500 files
     loop-own-data     500 files and 2 GB                       500 files
+    loop-first        PyTorch and transformers, empty cache    Ray Jobs with its defaults (pip), and with uv
     loop-home         500 files, another home                  the same three commands over ssh, on that line
     loop-home-files   5,000 files                              500 files
     loop-home-data    500 files and 2 GB                       500 files
@@ -12,6 +14,10 @@
 The ways of a figure run in turns, after a first run that sends the files and installs one small package. The line
 between homes has 50 Mbit/s and a round trip of 40 ms. The goal there is against ssh with its defaults, which connects
 anew for each of the three commands. The rows `-shared-ssh` compare with one connection that stays open (ControlMaster).
+
+In `loop-first`, the script imports a model's class before its first line, so bytecode is paid for whenever it is
+compiled. The index is on the same machine, and the image is there already. Ray and the wheels are downloaded once, with
+the machine's settings for pip and uv, into the cache of the tests' programs.
 
 It needs root. `DMS_BENCH_FIGURES=loop-own,loop-home` measures only those figures, `DMS_BENCH_LOOP_MIB` sets the size of
 the data, and `DMS_BENCH_ROUNDS` the number of turns. With `--release`, the sites run that commit.
@@ -29,9 +35,12 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from bench.homes import HomeSite, slow_down_lines, start_homes
 from bench.loop.packages import offer_machine, serve_index
 from bench.loop.project import Project, Timing
+from bench.loop.ray_jobs import start_ray
 from bench.loop.ways import ByHand, time_dms_run
 from bench.nomad import chosen
 from bench.result import Result
@@ -40,17 +49,21 @@ from bench.turns import take_turns
 from bench.work import _sshd
 from dmsweb.testbed.rules.plan import INTERNET
 from dmsweb.testbed.site import kill_machine
+from tests.support.apps.installed import TORCH, Wheels
 from tests.support.namespaces import Namespace
 from tests.support.python_jobs import write_wheel
 
 ROUNDS = int(os.environ.get("DMS_BENCH_ROUNDS", "7"))
 DATA_MIB = int(os.environ.get("DMS_BENCH_LOOP_MIB", "1920"))
 DISK_MIB = 8192 + 8 * DATA_MIB
-FLOOR_BAR, HOME_BAR, LARGE_BAR, OFFLINE_BAR = 2, 1, 1.5, 1.1
+FLOOR_BAR, RAY_BAR, HOME_BAR, LARGE_BAR, OFFLINE_BAR = 2, 0.5, 1, 1.5, 1.1
 PACKAGE = "alpha"
+FIRST_RUN_ROUNDS = min(2, ROUNDS)
+TRAINING_WHEELS = Wheels((TORCH, "transformers"))
+TRAINING_IMPORTS = "import torch\nfrom transformers import GPT2LMHeadModel"
 # The number of modules, and the MiB of data.
 SIZES = {"small": (500, 0), "files": (5000, 0), "data": (500, DATA_MIB)}
-OWN_FIGURES = ("loop-own", "loop-own-files", "loop-own-data")
+OWN_FIGURES = ("loop-own", "loop-ray", "loop-own-files", "loop-own-data", "loop-first")
 HOME_FIGURES = ("loop-home", "loop-home-files", "loop-home-data", "loop-offline")
 
 
@@ -87,7 +100,7 @@ class LoopBench:
         """Turn an error into a failed row, so that the other rows are kept."""
         try:
             yield
-        except Exception:  # noqa: BLE001
+        except (Exception, pytest.skip.Exception):  # noqa: BLE001 - the tests' helpers skip if a download fails
             traceback.print_exc()
             self.results.append(Result(f"{name}-broken", 0, 0, "s", passed=False))
 
@@ -131,6 +144,46 @@ def _compare_with_floor(bench: LoopBench, laptop: HomeSite, figure: str) -> list
     project, floor = bench.provide_project("small"), ByHand(laptop, laptop, bench.packages)
     ways = {"dms": partial(time_dms_run, laptop, project), "floor": partial(floor.time_run, project)}
     return _compare(figure, *_time_in_turns(ways), prompt_bar=FLOOR_BAR)
+
+
+def _compare_with_ray(bench: LoopBench, laptop: HomeSite, figure: str) -> list[Result]:
+    project = bench.provide_project("small")
+    with start_ray(bench.wheels) as ray:
+        ways = {"dms": partial(time_dms_run, laptop, project), "Ray": partial(ray.time_run, project)}
+        return _compare(figure, *_time_in_turns(ways), first_line_bar=RAY_BAR)
+
+
+def _compare_first_runs(bench: LoopBench, laptop: HomeSite, figure: str) -> list[Result]:
+    for wheel in TRAINING_WHEELS.folder().iterdir():
+        (bench.wheels / wheel.name).symlink_to(wheel)
+    small, project = bench.provide_project("small"), Project(bench.folder / "training", TRAINING_IMPORTS)
+    project.write_files(["torch", "transformers"], modules=SIZES["small"][0])
+
+    def time_first_dms_run() -> Timing:
+        laptop.cli("volumes", "delete", ".job-cache", "--node", laptop.machine.name, "--yes")
+        return time_dms_run(laptop, project)
+
+    def time_after_sync(way: Callable[[], Timing]) -> Timing:
+        os.sync()  # Ray leaves its files to the kernel, which would write them during the next turn
+        return way()
+
+    with start_ray(bench.wheels) as ray:
+        # Both load their own code.
+        time_dms_run(laptop, small)
+        ray.time_run(small)
+        ways = {
+            "dms": time_first_dms_run,
+            "Ray": partial(ray.time_run, project, "pip", is_first=True),
+            "Ray with uv": partial(ray.time_run, project, "uv", is_first=True),
+        }
+        turns = take_turns(
+            FIRST_RUN_ROUNDS, {name: partial(time_after_sync, way) for name, way in ways.items()}
+        )
+    ours, with_pip, with_uv = map(Timing.compute_median, turns)
+    return [
+        *_compare(figure, ours, with_pip, first_line_bar=RAY_BAR),
+        *_compare(f"{figure}-uv", ours, with_uv),
+    ]
 
 
 def _compare_with_small_project(bench: LoopBench, laptop: HomeSite, size: str, figure: str) -> list[Result]:
@@ -184,8 +237,10 @@ def _measure_on_own_machine(bench: LoopBench) -> None:
     with bench.start_homes("nat") as (laptop,):
         offer_machine(laptop, DISK_MIB)
         bench.measure("loop-own", partial(_compare_with_floor, bench, laptop))
+        bench.measure("loop-ray", partial(_compare_with_ray, bench, laptop))
         for size in ("files", "data"):
             bench.measure(f"loop-own-{size}", partial(_compare_with_small_project, bench, laptop, size))
+        bench.measure("loop-first", partial(_compare_first_runs, bench, laptop))
 
 
 def _measure_in_another_home(bench: LoopBench) -> None:
