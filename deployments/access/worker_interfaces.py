@@ -216,6 +216,9 @@ class FileStore(Protocol):
     def is_chunk_in_bundle(self, digest: str, part: str) -> bool:
         """Say whether a part belongs to a complete bundle."""
 
+    def predict_missing_chunks(self, digest: str, site: str) -> list[str]:
+        """Note that a site begins to fetch a bundle, and return the chunks that it probably lacks."""
+
 
 class FetchedCommit(Protocol):
     """The files of a commit. `left_out` names what cannot travel."""

@@ -48,7 +48,7 @@ def is_boundary(path: bytes, size: int = 0) -> bool:
     """Say whether a shared chunk ends with this file. One that ends it without a size also does so with any."""
     # The checksum alone is linear, so a long series of numbered names could have no boundary at all.
     lot = (zlib.crc32(path) * 0x9E3779B1 >> 26) % FILES_PER_CHUNK
-    return lot == 0 or lot < min(size >> 10, WEIGHT_MAX_KIB)
+    return lot == 0 or lot < min(size / 1024, WEIGHT_MAX_KIB)
 
 
 def _pack_shared_chunk(waiting: list[EntryWithContent], sink: ChunkSink) -> Iterator[BundleEntry]:

@@ -9,16 +9,21 @@ Results travel the other way, in the same chunks: as snapshots while an allocati
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 
 from capabilities.rules.full_disk import require_free_disk
+from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import FileStore
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.dataset.services import record_dataset_copies
 from deployments.storage.files.messages import (
@@ -84,7 +89,15 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
         record_dataset_copies(mounting_nodes, request.bundle, call.now)
     if request.stream:
         return Parts(chunks=[], ticket=issue_download_ticket(call.invoker, download))
-    return _build_parts_response(read_bundle_chunks(store, request.bundle, request.chunks))
+    chunks = read_bundle_chunks(store, request.bundle, request.chunks)
+    if request.chunks == [request.bundle]:  # after a small edit, this response spares all further requests
+        chunks = chain(chunks, _read_predicted_chunks(store, request.bundle, call.invoker.did))
+    return _build_parts_response(chunks)
+
+
+def _read_predicted_chunks(store: FileStore, digest: str, site: str) -> Iterator[bytes]:
+    with suppress(Refusal):  # the site may not need the chunk that is missing here
+        yield from map(store.read, store.predict_missing_chunks(digest, site)[: CHUNKS_PER_REQUEST_MAX - 1])
 
 
 def _build_parts_response(chunks: Iterable[bytes]) -> Parts:

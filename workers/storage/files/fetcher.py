@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
@@ -30,6 +30,8 @@ PAUSE_S: Final = 1.0
 REPORT_WAIT_AFTER_S: Final = 3.0
 # Asking again does not help: no right, no such files, damaged files, or the owner's limit here.
 FINAL_STATUSES: Final = (403, 404, 409, 413)
+# The usual length of a line of the list, and what each further chunk of its file adds.
+LINE_BYTES, DIGEST_TEXT_BYTES = 256, 67
 
 
 @dataclass(slots=True)
@@ -49,22 +51,32 @@ class BundleFetcher:
     _present_bytes: int = 0
     _reported_mib: int = -1
     _is_blocked: bool = False
+    # A source may send more than the bundle's document in its first response.
+    _first_chunks: list[bytes] = field(default_factory=list)
+    _first_bytes: int = 0
 
     def fetch_missing(self, allocation: Allocation | None) -> None:
         """Get the bundle, then its list, then the files. Raise Refusal if that is impossible."""
         self._fetch_chunks({self.digest: BUNDLE_CHUNK_BYTES})
         bundle = self.store.read_bundle(self.digest)
-        self.approve(bundle, len(self.store.list_missing_chunks(bundle.list)) * BUNDLE_CHUNK_BYTES)
-        self._fetch_chunks(dict.fromkeys(bundle.list, BUNDLE_CHUNK_BYTES))
+        missing = self._find_missing(bundle.list)
+        self.approve(bundle, len(missing) * BUNDLE_CHUNK_BYTES)
+        self._fetch_chunks(dict.fromkeys(missing, _estimate_list_chunk_size(bundle)))
         sizes = dict(iter_chunk_sizes(self.store.read_entries(self.digest)))
-        missing = set(self.store.list_missing_chunks(sizes))
-        candidates = iter_local_candidates(self.store, self.digest, missing, allocation)
-        self.store.add_missing(self._iter_until_stopped(candidates), missing)
+        if missing := self._find_missing(sizes):
+            candidates = iter_local_candidates(self.store, self.digest, missing, allocation)
+            self.store.add_missing(self._iter_until_stopped(candidates), missing)
         sizes = {chunk: size for chunk, size in sizes.items() if chunk in missing}
         self.approve(bundle, sum(sizes.values()))
         self._total_bytes, self._present_bytes = bundle.size, bundle.size - sum(sizes.values())
         self._report_progress()
         self._fetch_chunks(sizes)
+
+    def _find_missing(self, chunks: Iterable[str]) -> set[str]:
+        """Return those that have to be fetched. Any that came unasked are stored, now that they are known to belong."""
+        missing = set(self.store.list_missing_chunks(chunks))
+        self.store.add_missing(self._first_chunks, missing)
+        return missing
 
     def _fetch_chunks(self, sizes: dict[str, int]) -> None:
         for batch in split_into_batches(sizes.items(), CHUNKS_PER_REQUEST_MAX):
@@ -99,6 +111,9 @@ class BundleFetcher:
             if self._is_blocked:
                 self._is_blocked = False
                 self.report("fetching files")
+            if self._first_bytes + len(data) <= BUNDLE_CHUNK_BYTES and data:
+                self._first_chunks.append(data)
+                self._first_bytes += len(data)
             yield data
             self._present_bytes += len(data)
             self._report_progress()
@@ -117,3 +132,9 @@ class BundleFetcher:
     def _require_not_stopped(self) -> None:
         if self.stopped():
             raise Refusal("stopped", "it was stopped before they had arrived")
+
+
+def _estimate_list_chunk_size(bundle: Bundle) -> int:
+    """Return a size by which to group the list's chunks. The lower bound limits what a false document can cause."""
+    list_bytes = bundle.entries * LINE_BYTES + bundle.size // BUNDLE_CHUNK_BYTES * DIGEST_TEXT_BYTES
+    return min(max(list_bytes // max(len(bundle.list), 1), BUNDLE_CHUNK_BYTES // 32), BUNDLE_CHUNK_BYTES)

@@ -4,6 +4,7 @@
         parts/ab/ab12..          a chunk
         bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
+        bundles/<digest>/sent-to-<site>  marks a bundle that another site has begun to fetch
         bundles/<digest>/transient  marks a bundle that is deleted as soon as nothing uses it
         snapshots/               the results of running jobs: see `workers.storage.results.snapshots`
         begun/<volume>           the bundle whose files a volume has: see `workers.storage.files.seeds`
@@ -18,6 +19,7 @@ If the site has a storage, the folder is a cache: a chunk is there before it is 
 from __future__ import annotations
 
 import fcntl
+import heapq
 import mmap
 import os
 import posixpath
@@ -27,6 +29,7 @@ import uuid
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import Self
 
@@ -53,6 +56,8 @@ INDEX, TREE, TRANSIENT = "index", "tree", "transient"
 DIGEST_BYTES = 32
 # Each write checks the owner's limit, for which it lists the stores of the machine.
 WRITE_BATCH_BYTES = 4 << 20
+# A site probably still has so many of the bundles that it has fetched last.
+RECENT_BUNDLES = 8
 Index = mmap.mmap | bytes
 
 
@@ -121,7 +126,7 @@ class BundleStore:
 
     def list_missing_chunks(self, digests: Iterable[str]) -> list[str]:
         """Return those chunks that are not here. The others stay for a while, even if nothing refers to them yet."""
-        missing = [digest for digest in dict.fromkeys(digests) if not _touch(self._get_chunk_path(digest))]
+        missing = [digest for digest in dict.fromkeys(digests) if not self.has_chunk(digest)]
         stored_sizes = stored.load_chunk_sizes(missing) if missing and (stored := self.site_storage) else {}
         return [digest for digest in missing if digest not in stored_sizes]
 
@@ -158,7 +163,7 @@ class BundleStore:
 
     def has_chunk(self, digest: str) -> bool:
         """Say whether a chunk is on this disk, and keep it for a while."""
-        return _touch(self._get_chunk_path(digest))
+        return _touch(self._locate_chunk(digest))
 
     def link_chunk(self, other: BundleStore | None, digest: str) -> bool:
         """Share a chunk on the disk with another store, and return whether that has it."""
@@ -232,11 +237,11 @@ class BundleStore:
         self.list_missing_chunks((digest, *bundle.list))  # this keeps them for a while
         elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
-        parts, stale_before = f"{self.root}/parts", time.time() - NUMBERS.files_clean_s / 2
+        stale_before = time.time() - NUMBERS.files_clean_s / 2
         for chunk, size in iter_chunk_sizes(self.read_entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
-                status = os.stat(place := f"{parts}/{chunk[:2]}/{chunk}")  # noqa: PTH116 - a Path is slow
+                status = os.stat(place := self._locate_chunk(chunk))  # noqa: PTH116
                 if status.st_mtime < stale_before:
                     os.utime(place)  # nobody may have asked for it, and a cleanup must not take it now
             except FileNotFoundError:
@@ -333,6 +338,29 @@ class BundleStore:
         """Say whether a chunk belongs to a complete bundle."""
         with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
             return _has_chunk(index, chunk)
+
+    def predict_missing_chunks(self, digest: str, site: str) -> list[str]:
+        """Note that a site begins to fetch a bundle, and return the chunks that its last bundles did not have.
+
+        Those of the list come first. The others are left out unless all fit into one message with the document.
+        """
+        marker = f"sent-to-{compute_chunk_digest(site.encode())[:32]}"
+        others = set(self.list_bundle_digests()) - {digest}
+        times = {other: _read_last_use(self.get_bundle_folder(other) / marker) for other in others}
+        new = self._read_chunk_digests(digest)
+        for other in heapq.nlargest(RECENT_BUNDLES, filter(times.get, others), key=times.__getitem__):
+            new -= self._read_chunk_digests(other)
+        listing = [chunk for chunk in self.read_bundle(digest).list if chunk in new]
+        with suppress(OSError):  # the disk may be full, or only the site's storage has a chunk
+            (self.get_bundle_folder(digest) / marker).touch()
+            sizes = accumulate(self._get_chunk_path(chunk).stat().st_size for chunk in new)
+            if all(size <= BUNDLE_CHUNK_BYTES for size in sizes):
+                return [*listing, *new.difference(listing, [digest])]
+        return listing
+
+    def _read_chunk_digests(self, digest: str) -> set[str]:
+        with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
+            return set(_list_chunk_digests(index))
 
     def get_bundle_folder(self, digest: str) -> Path:
         """Return the folder of a bundle."""
@@ -461,8 +489,7 @@ class BundleStore:
         """Return the chunks of all complete bundles. These may be more than a process can have open files."""
         chunks: set[str] = set()
         for name in set(self.list_bundle_digests()) - {exclude}:
-            with _open_index(self.get_bundle_folder(name) / INDEX) as index:
-                chunks.update(_list_chunk_digests(index))
+            chunks |= self._read_chunk_digests(name)
         return chunks
 
     def list_bundle_digests(self) -> list[str]:
@@ -473,7 +500,11 @@ class BundleStore:
             return []
 
     def _get_chunk_path(self, digest: str) -> Path:
-        return self.root.joinpath("parts", _validate_digest(digest)[:2], digest)
+        return Path(self._locate_chunk(digest))
+
+    def _locate_chunk(self, digest: str) -> str:
+        """Return the path as text: making a Path takes longer than looking at the file."""
+        return f"{self.root}/parts/{_validate_digest(digest)[:2]}/{digest}"
 
     def _record_size(self, size: int, *, anew: bool = False) -> None:
         """Add to the size of all chunks. Raise Refusal if the owner may not store more."""
@@ -559,7 +590,7 @@ def open_atomic_file(place: Path) -> Iterator[int]:
         os.close(file)
 
 
-def _touch(path: Path) -> bool:
+def _touch(path: Path | str) -> bool:
     """Record the use of a file, and return whether it exists."""
     try:
         os.utime(path)

@@ -361,7 +361,11 @@ def test_files_are_served_to_a_standby_instance_but_not_to_an_ended_one(
     here: LocalSite, pair: Deployment, there: FakeProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = "ab" * 32
-    store = SimpleNamespace(is_chunk_in_bundle=lambda bundle, chunk: True, read=lambda chunk: b"data")
+    store = SimpleNamespace(
+        is_chunk_in_bundle=lambda bundle, chunk: True,
+        read=lambda chunk: b"data",
+        predict_missing_chunks=lambda *_: [],
+    )
     monkeypatch.setattr(site_downloads, "locate_bundle_store", lambda owner, bundle: store)
     spec = {"execution": {"params": {"files": [{"bundle": digest}]}}}
     Allocation.objects.filter(name="one").update(

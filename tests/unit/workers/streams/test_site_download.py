@@ -102,7 +102,24 @@ def count_requests(there) -> tuple[int, int]:
 
 def test_content_is_sent_in_one_stream(link, there):
     assert fetch_file(link) == CONTENT
-    assert count_requests(there) == (1, 2)
+    assert count_requests(there) == (1, 1)
+
+
+def test_small_edit_of_a_large_folder_takes_one_message(link, there, charged, tmp_path):
+    folder = tmp_path / "project"
+    folder.mkdir()
+    (folder / "data").write_bytes(CONTENT)
+    for number in range(500):
+        (folder / f"{number}.py").write_bytes(os.urandom(2_000))
+    for text in (b"first", b"second"):
+        (folder / "train.py").write_bytes(text)
+        link.digest = link.origin.commit_bundle(upload_folder(link.origin, folder)).digest
+        execution = {"type": "docker", "params": {"files": [{"path": "/in", "bundle": link.digest}]}}
+        Allocation.objects.update(spec=make_spec_document(execution=execution))
+        there.seen.clear(), charged.clear()
+        read = partial(link.target.file, link.digest, "train.py", 10)
+        assert fetch_bundle_and_run(link.target, link.digest, link.source, read) == text
+    assert count_requests(there) == (0, 1) and sum(charged) < 200_000
 
 
 @pytest.mark.parametrize("obstacle", ["no route", "no slot", "expired ticket"])
@@ -114,7 +131,7 @@ def test_messages_carry_the_content_if_the_socket_does_not_open(link, there, mon
     else:
         monkeypatch.setattr(site_downloads, "TICKET_LIFETIME_S", -1)
     assert fetch_file(link) == CONTENT
-    assert count_requests(there) == (1, 12)
+    assert count_requests(there) == (1, 11)
 
 
 def test_broken_stream_resumes_and_sends_no_chunk_twice(link, there, monkeypatch):
@@ -127,7 +144,7 @@ def test_broken_stream_resumes_and_sends_no_chunk_twice(link, there, monkeypatch
 
     monkeypatch.setattr(download, "stream_download", break_after_four)
     assert fetch_file(link) == CONTENT
-    assert (tuple(sent), count_requests(there)) == (link.chunks, (3, 2))
+    assert (tuple(sent), count_requests(there)) == (link.chunks, (3, 1))
 
 
 def test_lender_that_cannot_reach_the_borrower_reports_it_and_then_continues(link, there, monkeypatch):
