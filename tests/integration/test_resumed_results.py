@@ -31,10 +31,11 @@ from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
 from workers.storage.files import inputs
 from workers.storage.files.fetcher import BundleFetcher
-from workers.storage.results import restoring
+from workers.storage.results import restoring, retention
 from workers.storage.results.checkpoints import choose_checkpoint
 from workers.storage.results.store import ResultsStore
 from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
+from workers.tasks.removal import discard_results
 
 __all__ = ["executor", "node"]
 MIB = 1 << 20
@@ -63,12 +64,18 @@ def failed(node):
     return deployment
 
 
-def test_restored_results_replace_the_upload_and_those_of_crashes_stay_until_fetched(failed):
+def test_restored_results_replace_the_upload_and_those_of_crashes_stay_until_fetched(failed, monkeypatch):
+    freed = []
+    monkeypatch.setattr(
+        retention, "enqueue_on_commit", lambda task, *arguments, queue: freed.append(arguments)
+    )
     assert read_output(start(failed, resume=True)) == "found epoch0"
     ResultsVersion.objects.filter(attempt=1).update(fetched_at=timezone.now())
     job = start(failed, resume=True)
     assert read_output(job) == "found epoch0 epoch1"
     assert [version.attempt for version in job.results_versions.all()] == [3, 2]
+    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 4  # the end has not waited for that
+    discard_results(*freed.pop())
     assert len(ResultsStore.for_job(job).list_bundle_digests()) == 3  # with the upload
 
 

@@ -22,6 +22,7 @@ from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
 from workers.storage.files.guest_outputs import forget_removed_guest_outputs, measure_all_guest_outputs
 from workers.storage.results.conversion import convert_deployment_archives, list_unconverted_deployments
 from workers.storage.results.retention import (
+    DISCARD_RESULTS_TASK,
     discard_bundles,
     expire_fetched_versions,
     forget_lost_archives,
@@ -56,6 +57,12 @@ def clear_uploads(owner_folder: str) -> None:
     ).clear_uploads():
         queue = format_node_queue(local_node().pk)
         enqueue_on_commit(CLEAR_UPLOADS_TASK, owner_folder, queue=queue, after_s=NUMBERS.files_lost_s)
+
+
+@shared_task(name=DISCARD_RESULTS_TASK)
+def discard_results(owner_key: str, digests: list[str], before: float) -> None:
+    """Free the chunks of deleted versions. If this task is lost, the cleanup of the stores does it."""
+    ResultsStore.for_owner(settings.DMS_HOME.root, owner_key).discard_unused(digests, before)
 
 
 @shared_task(name=FREE_RESULTS_TASK)

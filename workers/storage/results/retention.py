@@ -26,24 +26,29 @@ from deployments.storage.results.retention import (
 )
 from deployments.storage.results.versions import list_job_versions
 from node.selectors import local_node
+from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.rules import is_on_worker_node
 from workers.storage.results.conversion import measure_archives
-from workers.storage.results.store import ResultsStore, delete_versions
+from workers.storage.results.store import ResultsStore, delete_version_rows
 from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
 
 # An allocation that fails again and again keeps so many earlier versions, and its largest one.
 RESTARTED_KEPT: Final = 3
 BATCH_SIZE: Final = 500
+DISCARD_RESULTS_TASK: Final = "workers.tasks.removal.discard_results"
 Bundles = dict[Path, set[str]]
 
 
 def drop_superseded_versions(allocation: Allocation, before: float) -> None:
     """Bound the versions of an allocation whose attempt has just left one. `before`: when that began to be stored."""
-    _drop_continued_versions(allocation, before)
-    _drop_restarted_versions(allocation, before)
+    digests = _drop_continued_versions(allocation) | _drop_restarted_versions(allocation)
+    if digests:
+        # Freeing a large checkpoint takes as long as copying it, and the next attempt need not wait for that.
+        arguments = (allocation.storage_owner_key, sorted(digests), before or time.time())
+        enqueue_on_commit(DISCARD_RESULTS_TASK, *arguments, queue=format_node_queue(local_node().pk))
 
 
-def _drop_continued_versions(allocation: Allocation, before: float) -> None:
+def _drop_continued_versions(allocation: Allocation) -> set[str]:
     """Delete the versions that the newest one has continued. A training would else leave one every night.
 
     Those of an earlier instance or try stay downloadable for a while. So do those of a program that has ended by
@@ -51,7 +56,7 @@ def _drop_continued_versions(allocation: Allocation, before: float) -> None:
     """
     newest = allocation.results_versions.filter(is_final=True, attempt=allocation.attempt).first()
     if not (allocation.resume and newest and newest.digest) or newest.record.losses:
-        return
+        return set()
     earlier = [version for version in iter_saved_results(allocation) if version.attempt < newest.attempt]
     if allocation.checkpoint:
         job_id = allocation.deployment.metadata.get(SHELL_OF, allocation.deployment_id)
@@ -72,7 +77,7 @@ def _drop_continued_versions(allocation: Allocation, before: float) -> None:
     expendable = allocation.results_versions.filter(pk__in=continued, is_final=True).exclude(
         attempt__in=own_ends.values("number"), fetched_at=None
     )
-    delete_versions(allocation, expendable, before)
+    return delete_version_rows(expendable)
 
 
 def _can_replace_version(newer: ResultsVersion, earlier: ResultsVersion) -> bool:
@@ -81,7 +86,7 @@ def _can_replace_version(newer: ResultsVersion, earlier: ResultsVersion) -> bool
     return earlier.place_by_path.keys() <= newer.place_by_path.keys() and not has_begun_to_skip
 
 
-def _drop_restarted_versions(allocation: Allocation, before: float) -> None:
+def _drop_restarted_versions(allocation: Allocation) -> set[str]:
     """Bound the versions of an allocation that fails again and again."""
     restarts = AllocationAttempt.objects.filter(allocation=allocation, scope__isnull=False)
     finals = allocation.results_versions.filter(is_final=True)
@@ -90,9 +95,10 @@ def _drop_restarted_versions(allocation: Allocation, before: float) -> None:
         restarted = restarted.filter(attempt__lt=allocation.results_since or 0)
     restarted.update(is_superseded=True)
     sizes = dict(finals.filter(is_superseded=True).values_list("pk", "size_bytes"))
-    if len(sizes) > RESTARTED_KEPT:
-        surplus = set(list(sizes)[RESTARTED_KEPT:]) - {max(sizes, key=sizes.__getitem__)}
-        delete_versions(allocation, list_job_versions(allocation).filter(pk__in=surplus), before)
+    if len(sizes) <= RESTARTED_KEPT:
+        return set()
+    surplus = set(list(sizes)[RESTARTED_KEPT:]) - {max(sizes, key=sizes.__getitem__)}
+    return delete_version_rows(list_job_versions(allocation).filter(pk__in=surplus))
 
 
 def expire_fetched_versions(now: datetime) -> None:

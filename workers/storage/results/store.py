@@ -135,6 +135,11 @@ def open_version(version: ResultsVersion) -> ResultsReader:
 
 def delete_versions(allocation: Allocation, versions: QuerySet[ResultsVersion], before: float = 0.0) -> None:
     """Delete versions of a job, and free the chunks that only they have. Those used since `before` stay for now."""
+    ResultsStore.for_job(allocation).discard_unused(delete_version_rows(versions), before or time.time())
+
+
+def delete_version_rows(versions: QuerySet[ResultsVersion]) -> set[str]:
+    """Delete the rows of versions, and return the digests of their bundles."""
     digests = dict(versions.values_list("pk", "digest"))
     ResultsVersion.objects.filter(pk__in=digests).delete()
-    ResultsStore.for_job(allocation).discard_unused(digests.values(), before or time.time())
+    return set(digests.values()) - {""}

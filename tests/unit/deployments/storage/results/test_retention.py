@@ -163,7 +163,11 @@ def test_continued_version_goes_only_if_the_next_one_has_all_its_work(scene, cau
 
 
 @pytest.mark.parametrize(("scope", "kept_count"), [(0, RESTARTED_KEPT + 2), (None, 9)])
-def test_only_automatic_restarts_lose_their_older_versions(scene, scope, kept_count):
+def test_only_automatic_restarts_lose_their_older_versions(scene, monkeypatch, scope, kept_count):
+    monkeypatch.setattr(
+        "workers.storage.results.retention.enqueue_on_commit",
+        lambda task, *arguments, queue: removal_tasks.discard_results(*arguments),
+    )
     largest = run_job(scene, content="the work of a week")
     job = largest.allocation
     job.resume = None
