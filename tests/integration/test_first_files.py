@@ -1,8 +1,11 @@
-"""A worker that stops while it fills a new volume leaves nothing that the next one takes for whole."""
+"""The files with which a container and its new volumes begin, and the large files that it leaves."""
 
 from __future__ import annotations
 
+import io
 import itertools
+import os
+import tarfile
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -10,11 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
+from workers.executors.docker.host_files import HELPER_COST_BYTES, HostPath
 from workers.executors.docker.starting import volumes
-from workers.executors.order import Mount
+from workers.executors.order import LARGE_FILE_BYTES, Mount
 from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
 from workers.storage.files.store import BundleStore
 from workers.storage.volume.folders import prepare_volume_mounts
@@ -68,3 +73,48 @@ def test_upload_fills_a_nested_volume_only_while_it_is_new(rig: Rig, tmp_path: P
         return log.split()
 
     assert [train(), train()] == [["2", "2"], ["90", "2"]]
+
+
+@pytest.mark.parametrize(
+    ("script", "path", "expected"),
+    [
+        pytest.param("cd /bin", "/bin", {"bin/large", "bin/sh"}, id="folder of the image"),
+        pytest.param("cd /data", "/data", {"data/large"}, id="mount"),
+        pytest.param("mkdir /a; cd /a; ln -s /a /b", "/b/large", {"large"}, id="link"),
+        pytest.param("cd /mnt; touch in/inner", "/mnt", {"mnt/large", "mnt/in/inner"}, id="mount inside"),
+    ],
+)
+def test_archive_with_a_large_file_has_what_the_container_saw(
+    rig: Rig, script: str, path: str, expected: set[str]
+) -> None:
+    volumes = [
+        {"src": name, "mount_destination": place} for name, place in (("a", "/data"), ("b", "/mnt/in"))
+    ]
+    mounts = prepare_volume_mounts(volumes, home=rig.home, owner_did="did:key:owner", allowances=())
+    ended, _ = rig.run("sh", "-c", f"{script}; head -c {LARGE_FILE_BYTES} /dev/zero > large", mounts=mounts)
+    _, chunks = rig.docker.open_archive(ended.execution_id, path)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
+        assert expected <= set(archive.getnames())
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another user")
+@pytest.mark.usefixtures("docker_client")
+def test_site_without_root_fills_the_file_of_another_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (file := tmp_path / "model").touch()
+    os.chown(file, 7, 8)
+    os.utime(file, ns=(1, 1_600_000_000_123_456_789))
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    entry = BundleEntry(b"model", FILE, 0o440, HELPER_COST_BYTES)
+
+    assert not HostPath(tmp_path, "model").fill(replace(entry, size=7), [b"weights"])
+    assert HostPath(tmp_path, "model").fill(entry, [b"weights"])
+
+    status = file.stat()
+    assert (status.st_uid, status.st_mode & 0o777, status.st_mtime_ns) == (
+        7,
+        0o440,
+        1_600_000_000_123_456_789,
+    )
+    assert file.read_bytes() == b"weights"

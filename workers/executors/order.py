@@ -42,8 +42,9 @@ class ContainerView:
     read: Callable[[str], Iterator[bytes] | None]
     working_directory: str = "/"
     mount_points: tuple[str, ...] = ()
-    # Writes the content of an empty file that an archive has created. If it returns False, an archive has to bring it.
-    fill: Callable[[str, Iterable[bytes]], bool] = lambda path, content: False
+    # Writes the content of an empty file that an archive has created for everybody to write, and gives it the mode of
+    # its entry. If it returns False, an archive has to bring the file.
+    fill: Callable[[str, BundleEntry, Iterable[bytes]], bool] = lambda path, entry, content: False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Measures and deletes folders that the site's own user may not enter, as root of a short-lived container.
+"""Measures, changes and deletes folders that the site's own user may not enter, as root of a short-lived container.
 
 A site that does not run as root can neither read nor delete files that, for example, a database in a container has
 closed to other users.
@@ -16,6 +16,7 @@ from django.conf import settings
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
+from deployments.spec.formats.entries import format_mtime
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.selinux import UNCONFINED
@@ -30,6 +31,16 @@ def measure_folder_as_root(folder: Path) -> int:
     """Return the disk space used below `folder`, in bytes."""
     text = _run_as_root(folder, ["du", "-s", "-k", MOUNT_POINT])
     return int(text.split()[0]) * 1024
+
+
+def set_mode_and_mtime_as_root(folder: Path, path: str, mode: int, modified_ns: int) -> bool:
+    """Change a file inside a folder, and return whether that worked."""
+    script = 'chmod "$1" "$3" && touch -c -d "@$2" "$3"'
+    arguments = (f"{mode:o}", format_mtime(modified_ns), f"{MOUNT_POINT}/{path}")
+    with suppress(ExecutorError):
+        _run_as_root(folder, ["sh", "-c", script, "sh", *arguments])
+        return True
+    return False
 
 
 def remove_folder_as_root(folder: Path) -> None:

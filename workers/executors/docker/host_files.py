@@ -14,8 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
+from deployments.spec.formats.entries import BundleEntry
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.folders import set_mode_and_mtime_as_root
 from workers.executors.docker.rules.documents import Container
 from workers.executors.order import LARGE_FILE_BYTES
 from workers.storage.browse.packer import Packer
@@ -26,6 +28,8 @@ ENTRY_COST_BYTES: Final = 128 << 10
 ENTRIES_MAX: Final = 20_000
 # The packer holds each folder above an entry open.
 DEPTH_MAX: Final = 32
+# Only root can set the time of another user's file. A container for that costs as much as this many bytes.
+HELPER_COST_BYTES: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,16 +62,23 @@ class HostPath:
             return None
         return place if place._exists_without_links() else None
 
-    def fill(self, content: Iterable[bytes]) -> bool:
-        """Write the content of an empty file that the engine has created, and return whether that worked."""
+    def fill(self, entry: BundleEntry, content: Iterable[bytes]) -> bool:
+        """Give an empty file of the engine the content and the mode of an entry, and return whether that worked."""
         with suppress(OSError, FileOperationError), self._open_tree() as tree:
-            entry = tree.require_entry(self.relative, follow=False)
-            if entry.kind == "file" and entry.status and not entry.status.st_size:
-                with os.fdopen(entry.open(os.O_WRONLY), "wb") as file:
-                    file.writelines(content)
-                    file.flush()
-                    os.utime(file.fileno(), ns=(entry.status.st_atime_ns, entry.status.st_mtime_ns))
-                return True
+            empty = tree.require_entry(self.relative, follow=False)
+            if empty.kind != "file" or not empty.status or empty.status.st_size:
+                return False
+            is_own, modified_ns = os.geteuid() in (0, empty.status.st_uid), empty.status.st_mtime_ns
+            if not is_own and entry.size < HELPER_COST_BYTES:
+                return False
+            with os.fdopen(empty.open(os.O_WRONLY), "wb") as file:
+                file.writelines(content)
+                file.flush()
+                if not is_own:
+                    return set_mode_and_mtime_as_root(self.folder, self.relative, entry.mode, modified_ns)
+                os.fchmod(file.fileno(), entry.mode)
+                os.utime(file.fileno(), ns=(modified_ns, modified_ns))
+            return True
         return False
 
     def open_archive(self, name: str) -> Generator[bytes] | None:

@@ -150,10 +150,10 @@ class EarlierResults:
             unfilled = [
                 entry
                 for entry in _select_entries(filter(_is_large, earlier), destination, mounted, inside)
-                if not inside.fill(_locate_entry(destination, entry), self.store.content(entry))
+                if not inside.fill(_locate_entry(destination, entry), entry, self.store.content(entry))
             ]
         following = (
-            replace(entry, size=0, chunks=()) if _is_large(entry) else entry
+            replace(entry, size=0, chunks=(), mode=0o666) if _is_large(entry) else entry
             for entry in _select_entries(entries, destination, mounted, inside)
         )
         return self._stream_archive(destination, chain(unfilled, following), inside)

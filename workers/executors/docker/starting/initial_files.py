@@ -8,6 +8,7 @@ from functools import partial
 
 from docker.errors import NotFound
 
+from deployments.spec.formats.entries import BundleEntry
 from node.workers.progress import ByteProgress
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.host_files import HostPath
@@ -40,10 +41,15 @@ def put_initial_files(engine: Engine, request: ExecutionRequest, container: str)
 
 
 def _fill_file(
-    engine: Engine, container: str, progress: ByteProgress, path: str, content: Iterable[bytes]
+    engine: Engine,
+    container: str,
+    progress: ByteProgress,
+    path: str,
+    entry: BundleEntry,
+    content: Iterable[bytes],
 ) -> bool:
     on_host = HostPath.find(engine, engine.client().inspect_container(container), path)
-    return on_host is not None and on_host.fill(progress.count(content))
+    return on_host is not None and on_host.fill(entry, progress.count(content))
 
 
 def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> None:
