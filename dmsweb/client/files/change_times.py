@@ -43,11 +43,11 @@ class ChangeTimes:
         if status.st_dev not in self._is_reliable_by_device:
             self._is_reliable_by_device[status.st_dev] = has_reliable_change_times(place, status.st_dev)
         age_ns = self._began_ns - status.st_ctime_ns
-        return (
-            self._is_reliable_by_device[status.st_dev]
-            and age_ns > (TICK_NS if status.st_ctime_ns % NS else COARSE_TICK_NS)
-            and (age_ns > WRITES_END_NS or _has_no_writer(descriptor))
-        )
+        tick_ns = TICK_NS if status.st_ctime_ns % NS else COARSE_TICK_NS
+        if not self._is_reliable_by_device[status.st_dev] or age_ns <= tick_ns:
+            return False
+        has_writer = _detect_writer(descriptor)
+        return age_ns > WRITES_END_NS if has_writer is None else not has_writer
 
 
 def has_reliable_change_times(place: bytes, device: int) -> bool:
@@ -71,10 +71,10 @@ def _find_file_system_type(path: bytes) -> bytes:
     return kinds[max(kinds)] if kinds else b""
 
 
-def _has_no_writer(descriptor: int) -> bool:
-    """Say whether it is certain that no process has a file open or mapped for writing. Only then is a lease granted."""
+def _detect_writer(descriptor: int) -> bool | None:
+    """Say whether a process has a file open or mapped for writing, which forbids a lease; None if that is unknown."""
     if sys.platform != "linux":
-        return False
+        return None
     import fcntl  # Windows lacks it
 
     try:
@@ -82,6 +82,8 @@ def _has_no_writer(descriptor: int) -> bool:
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except OSError:
-        return False
-    return True
+    except BlockingIOError:
+        return True
+    except OSError:  # such as for another user's file
+        return None
+    return False

@@ -1,0 +1,60 @@
+"""A site without a server, to which the client uploads, and a folder for it."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import decode_chunk_frames
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from dmsweb.cli.common.output import Output
+from dmsweb.home import Home
+from workers.storage.files.store import BundleStore
+
+
+class Played:
+    """A site with a store, and the session that calls it. The connection breaks after some bodies."""
+
+    output = Output()
+
+    def __init__(self, store: BundleStore) -> None:
+        self.store = store
+        self.home = Home(store.root.with_name("home"))
+        self.calls: list[str] = []
+        self.bodies: list[bytes] = []
+        self.breaks_after = 1_000
+        self.client = self
+
+    def call(self, path: str, payload: Mapping[str, Any]) -> dict[str, Any]:
+        self.calls.append(path.rpartition("/")[2])
+        if path.endswith("missing"):
+            return {"Missing": self.store.list_missing_chunks(payload["Parts"])}
+        return {"Type": self.store.commit_bundle(payload["Bundle"]).type}
+
+    def open_transfer(self, path: str, *, body: Iterable[bytes], size: int) -> io.BytesIO:
+        data = b"".join(body)
+        assert len(data) == size
+        if len(self.bodies) >= self.breaks_after:
+            raise Refusal("connection_lost", "the connection broke")
+        assert size <= NUMBERS.files_request_max_bytes
+        self.bodies.append(data)
+        for part in decode_chunk_frames(data):
+            self.store.add(part)
+        return io.BytesIO()
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    top = tmp_path / "top"
+    top.mkdir()
+    (top / "large").write_bytes(os.urandom(6 * BUNDLE_CHUNK_BYTES))
+    for number in range(300):
+        (top / f"{number}.txt").write_text(f"text {number}")
+    return top
