@@ -20,10 +20,11 @@ class ReportedEndpoint:
     """An endpoint that reports what the test has put into it."""
 
     connections: dict[str, ConnectionStatus] = field(default_factory=dict)
+    silent_keys: frozenset[str] = frozenset()
     reloads: int = 0
 
     def read_status(self) -> EndpointStatus:
-        return EndpointStatus(EndpointState.UP, "", OWN_ADDRESS, self.connections)
+        return EndpointStatus(EndpointState.UP, "", OWN_ADDRESS, self.connections, self.silent_keys)
 
     def reload(self) -> None:
         self.reloads += 1

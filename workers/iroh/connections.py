@@ -26,6 +26,16 @@ UNKNOWN_CHECK_S: Final = 0.1
 # The opener of a stream sends this byte, and gets it back once the stream has reached a web process. A request that is
 # never sent can safely be repeated, even if the connection had died unnoticed.
 READY: Final = b"\x01"
+# For so long after a sign of life, a request travels with that byte, which saves a round trip.
+PROVEN_S: Final = 5.0
+# A machine acknowledges data within one round trip, however busy its site is, and within two if a packet is lost.
+SILENT_ROUND_TRIPS: Final = 2.5
+SILENT_MARGIN_S: Final = 0.05
+NO_ANSWER: Final = "its machine does not answer"
+
+
+class UnconfirmedRequestError(ConnectionError):
+    """The other site has not answered a stream, but may have got its request."""
 
 
 @dataclass(eq=False)
@@ -34,6 +44,21 @@ class _OpenConnection:
     was_dialled: bool
     opened_at: float = field(default_factory=time.monotonic)
     stream_count: int = 0
+    proven_until: float = 0.0
+    # When the oldest data that nothing has followed was sent, and how many bytes had arrived until then.
+    _sent_at: float = 0.0
+    _received_bytes: int | None = None
+
+    def expect_acknowledgement(self) -> None:
+        if (received := self.connection.count_received_bytes()) != self._received_bytes:
+            self._sent_at, self._received_bytes = time.monotonic(), received
+
+    def is_silent(self) -> bool:
+        if self.connection.count_received_bytes() != self._received_bytes:
+            return False
+        status = self.connection.read_status()
+        rtt_s = status.rtt_ms / 1000 if status else 0.0
+        return time.monotonic() > self._sent_at + SILENT_ROUND_TRIPS * rtt_s + SILENT_MARGIN_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +86,7 @@ class ConnectionManager:
         # The oldest first. Two sites that dial each other at the same time keep both connections.
         self._connections: list[_OpenConnection] = []
         self._dials: dict[str, _Dial] = {}
+        self._once_connected_keys: set[str] = set()
         self._connection_added = asyncio.Condition()
 
     def set_known_sites(self, addresses: Iterable[EndpointAddress]) -> None:
@@ -80,6 +106,15 @@ class ConnectionManager:
             if entry.connection.key in self._known_sites and (status := entry.connection.read_status())
         }
 
+    def list_silent_keys(self) -> frozenset[str]:
+        """Return the known sites whose machines have stopped acknowledging data, or whose connections have ended."""
+        self._once_connected_keys &= self._known_sites.keys()
+        return frozenset(
+            key
+            for key in self._once_connected_keys
+            if (entry := self._find_newest(key)) is None or entry.is_silent()
+        )
+
     async def accept_connections(self) -> None:
         """Accept connections until the endpoint closes."""
         slots = asyncio.Semaphore(NUMBERS.iroh_handshakes_at_once)
@@ -92,8 +127,13 @@ class ConnectionManager:
             await asyncio.sleep(HANDSHAKE_PAUSE_S)
 
     @asynccontextmanager
-    async def open_stream(self, address: EndpointAddress, timeout_s: float) -> AsyncIterator[Stream]:
-        """Give a stream that has reached a web process of another site. Raise TimeoutError or ConnectionError."""
+    async def open_stream(
+        self, address: EndpointAddress, timeout_s: float, first_bytes: bytes
+    ) -> AsyncIterator[Stream]:
+        """Give a stream that has reached a web process of another site, and has sent `first_bytes`.
+
+        Raise TimeoutError or ConnectionError. Only after UnconfirmedRequestError may the site have got those bytes.
+        """
         if not address.has_hints:
             address = self._known_sites.get(address.key, address)
         deadline = asyncio.get_running_loop().time() + timeout_s
@@ -101,16 +141,25 @@ class ConnectionManager:
             entry = await self._connect(address)
             stream = await entry.connection.open_stream()
         async with self._track_stream(entry, stream):
+            early_bytes = first_bytes if time.monotonic() < entry.proven_until else b""
+            entry.expect_acknowledgement()
             try:
                 async with asyncio.timeout_at(deadline):
-                    await stream.write(READY)
+                    await stream.write(READY + early_bytes)
                     is_ready = await stream.read(len(READY)) == READY
-            except TimeoutError:
+            except OSError as error:
+                entry.proven_until = 0.0
                 # After a suspend or a crash, QUIC needs half a minute to give the connection up.
-                self._start_dial(address)
+                if isinstance(error, TimeoutError):
+                    self._start_dial(address)
+                if early_bytes:
+                    raise UnconfirmedRequestError(str(error) or NO_ANSWER) from None
                 raise
             if not is_ready:
                 raise ConnectionError("its web server does not run")
+            entry.proven_until = time.monotonic() + PROVEN_S
+            if first_bytes and not early_bytes:
+                await stream.write(first_bytes)
             yield stream
 
     async def _connect(self, address: EndpointAddress) -> _OpenConnection:
@@ -179,6 +228,7 @@ class ConnectionManager:
     async def _serve_incoming_stream(self, entry: _OpenConnection, stream: Stream) -> None:
         key = entry.connection.key
         sender = format_known_sender(key) if key in self._known_sites else UNKNOWN_SENDER
+        entry.proven_until = time.monotonic() + PROVEN_S
         async with self._track_stream(entry, stream):
             try:
                 await self._serve_stream(stream, sender)
@@ -205,6 +255,7 @@ class ConnectionManager:
                 return
             await asyncio.sleep(UNKNOWN_CHECK_S)
         connection.allow_streams(NUMBERS.iroh_streams_of_connection_max)
+        self._once_connected_keys.add(connection.key)
         while connection.key in self._known_sites:
             await asyncio.sleep(NUMBERS.iroh_check_s)
         connection.close()

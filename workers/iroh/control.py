@@ -21,6 +21,8 @@ SENDER_HEADER: Final = b"dms-endpoint-sender"
 # Keys cost nothing to make, so all unknown ones count as one sender.
 UNKNOWN_SENDER: Final = "iroh:unknown"
 KNOWN_SENDER_PATTERN: Final = re.compile("iroh:[0-9a-f]{32}")
+# So much of a request may travel before the other site has accepted its stream.
+FIRST_BYTES_MAX: Final = 65_536
 READ_STATUS: Final = "status"
 RELOAD: Final = "reload"
 STATUS_ADAPTER: Final = TypeAdapter(EndpointStatus)
@@ -46,6 +48,6 @@ class EndpointClient:
         """Make the endpoint read its settings and the known sites again."""
         self._control.ask({"ask": RELOAD}, timeout_s=NUMBERS.peer_connect_timeout_s)
 
-    def open_tunnel(self, address: str, timeout_s: float) -> socket.socket:
-        """Return a socket for one HTTP request or WebSocket to the site at an endpoint's address."""
-        return self._control.open_tunnel(address, timeout_s)
+    def open_tunnel(self, address: str, timeout_s: float, first_bytes: bytes = b"") -> socket.socket:
+        """Return a socket for one HTTP request or WebSocket to a site, on which `first_bytes` have been sent."""
+        return self._control.open_tunnel(address, timeout_s, first_bytes)

@@ -82,15 +82,19 @@ class EndpointRunner:
         if self._endpoint is None or self._connections is None:
             return EndpointStatus(self._state, self._problem)
         address = select_published_addresses(self._endpoint.read_address())
-        return EndpointStatus(self._state, "", address, self._connections.read_statuses())
+        return EndpointStatus(
+            self._state, "", address, self._connections.read_statuses(), self._connections.list_silent_keys()
+        )
 
-    def open_stream(self, address: EndpointAddress, timeout_s: float) -> AbstractAsyncContextManager[Stream]:
-        """Give a stream to a web process of another site. Raise TimeoutError or ConnectionError."""
+    def open_stream(
+        self, address: EndpointAddress, timeout_s: float, first_bytes: bytes
+    ) -> AbstractAsyncContextManager[Stream]:
+        """Give a stream to a web process of another site; see `ConnectionManager.open_stream`."""
         if self._connections is None:
             raise ConnectionError(
                 f"the endpoint of this site is {self._state} ({self._problem or 'no error'})"
             )
-        return self._connections.open_stream(address, timeout_s)
+        return self._connections.open_stream(address, timeout_s, first_bytes)
 
     async def _reload_periodically(self) -> None:
         while True:

@@ -13,7 +13,8 @@ from pathlib import Path
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import EndpointAddress
-from workers.iroh.control import READ_STATUS, RELOAD, STATUS_ADAPTER
+from workers.iroh.connections import NO_ANSWER, UnconfirmedRequestError
+from workers.iroh.control import FIRST_BYTES_MAX, READ_STATUS, RELOAD, STATUS_ADAPTER
 from workers.iroh.runner import EndpointRunner
 from workers.iroh.splice import splice_stream
 from workers.p2p.control import HEAD_MAX_BYTES, TUNNEL, encode_control_message, serialize_failure
@@ -44,10 +45,10 @@ class ControlServer:
         read = partial(loop.sock_recv, client)
         try:
             while (head := await read_prefixed_frame(read, HEAD_MAX_BYTES)) is not None:
-                await read_prefixed_frame(read, 0)  # no request to the endpoint has a body
+                body = await read_prefixed_frame(read, FIRST_BYTES_MAX) or b""
                 request = json.loads(head)
                 if request["ask"] == TUNNEL:
-                    await self._serve_tunnel(client, request["address"], request["timeout_s"])
+                    await self._serve_tunnel(client, request["address"], request["timeout_s"], body)
                     return
                 if request["ask"] == RELOAD:
                     await self._runner.reload()
@@ -62,11 +63,13 @@ class ControlServer:
         finally:
             client.close()
 
-    async def _serve_tunnel(self, client: socket.socket, address: str, timeout_s: float) -> None:
+    async def _serve_tunnel(
+        self, client: socket.socket, address: str, timeout_s: float, first_bytes: bytes
+    ) -> None:
         send = partial(asyncio.get_running_loop().sock_sendall, client)
         async with AsyncExitStack() as stack:
             try:
-                opening = self._runner.open_stream(EndpointAddress.parse(address), timeout_s)
+                opening = self._runner.open_stream(EndpointAddress.parse(address), timeout_s, first_bytes)
                 stream = await stack.enter_async_context(opening)
             except (OSError, Refusal) as error:
                 await send(
@@ -78,5 +81,6 @@ class ControlServer:
 
 
 def _build_unreachable_error(address: str, error: Exception) -> Unreachable:
-    reason = "its machine does not answer" if isinstance(error, TimeoutError) else str(error)
-    return Unreachable("connect", f"no connection over iroh: {reason}", address=address, again=True)
+    reason = NO_ANSWER if isinstance(error, TimeoutError) else str(error)
+    again = not isinstance(error, UnconfirmedRequestError)
+    return Unreachable("connect", f"no connection over iroh: {reason}", address=address, again=again)

@@ -118,7 +118,7 @@ class HostControlClient:
             return response
         raise build_no_host_error("its connections end at once", self._name)
 
-    def open_tunnel(self, address: str, timeout_s: float) -> socket.socket:
+    def open_tunnel(self, address: str, timeout_s: float, first_bytes: bytes) -> socket.socket:
         """Return a connection that the iroh endpoint carries to another site; Refusal if it cannot."""
         try:
             link = self._connect()
@@ -128,7 +128,9 @@ class HostControlClient:
             unless_open.enter_context(link)
             try:
                 link.sendall(
-                    encode_control_message({"ask": TUNNEL, "address": address, "timeout_s": timeout_s})
+                    encode_control_message(
+                        {"ask": TUNNEL, "address": address, "timeout_s": timeout_s}, first_bytes
+                    )
                 )
                 raise_failure(self._read_response(link, time.monotonic() + timeout_s + GRACE_S)[0])
             except (OSError, FrameError) as error:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import http.client
 import time
-from contextlib import closing
 
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE, RefusedThere, Unreachable
-from workers.iroh.control import EndpointClient
+from workers.iroh.control import FIRST_BYTES_MAX, EndpointClient
 from workers.transport.https import measure_upload_kbps, read_bounded_body, require_success
 
 PIECE_BYTES = 65_536
@@ -46,15 +45,21 @@ class IrohTransport:
         path: str,
         timeout_s: float,
         connect_s: float,
-        body: bytes | None = None,
+        body: bytes = b"",
     ) -> bytes:
         deadline = time.monotonic() + timeout_s
-        with closing(http.client.HTTPConnection("tunnel")) as connection:
-            connection.sock = self._endpoint.open_tunnel(address, min(connect_s, timeout_s))
-            connection.sock.settimeout(max(0.01, deadline - time.monotonic()))
+        request = (
+            f"{method} /api/v1{path} HTTP/1.1\r\nHost: tunnel\r\n"
+            f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+        ).encode() + body
+        first_bytes, rest = request[:FIRST_BYTES_MAX], request[FIRST_BYTES_MAX:]
+        with self._endpoint.open_tunnel(address, min(connect_s, timeout_s), first_bytes) as tunnel:
+            tunnel.settimeout(max(0.01, deadline - time.monotonic()))
             try:
-                connection.request(method, f"/api/v1{path}", body, {"Content-Type": "application/json"})
-                with connection.getresponse() as response:
+                if rest:
+                    tunnel.sendall(rest)
+                with http.client.HTTPResponse(tunnel, method=method) as response:
+                    response.begin()
                     pieces = iter(lambda: response.read1(PIECE_BYTES), b"")
                     content = read_bounded_body(pieces, SITE, deadline)
             except TimeoutError:

@@ -201,3 +201,5 @@ class EndpointStatus:
     address: EndpointAddress | None = None
     # By the key of the other endpoint, as in `Peer.endpoint_key`.
     connections: Mapping[str, ConnectionStatus] = field(default_factory=dict)
+    # The machines of these keys were connected, and no longer answer.
+    silent_keys: frozenset[str] = frozenset()
