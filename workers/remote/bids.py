@@ -25,6 +25,7 @@ from deployments.models import BidRequest
 from deployments.placement.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
 from deployments.placement.bids.services import rounds, sampling
 from deployments.placement.bids.services.predecessors import list_sites_with_predecessors
+from deployments.placement.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
 from deployments.placement.services.choice import has_sufficient_bids
 from node.logger.rules.context import wrap_with_current_context
 from node.models import Peer
@@ -36,7 +37,6 @@ from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 logger = logging.getLogger(__name__)
 POLL_S = 0.05
-BID_LATE = "it has not answered in time"
 BID_NOT_REQUESTED = "this site was too busy to ask it in time"
 EVERYONE = Wave(0, 0.0, EVERYBODY)
 
@@ -62,31 +62,17 @@ def _request_from_all(
 ) -> None:
     """Ask all sites at once. Stop waiting for slow ones as soon as the bids so far suffice for a placement."""
     pool = ThreadPoolExecutor(max(1, min(len(peers), NUMBERS.bid_requests_at_once)), "bids")
-    futures = {peer.did: pool.submit(request_bids, request, peer) for peer in peers}
-    started_at = last_response_at = time.monotonic()
-    deadline, response_count, checked = started_at + rounds.compute_round_remaining_s(request), 0, False
-    while (
-        late := [did for did, future in futures.items() if not future.done()]
-    ) and time.monotonic() < deadline:
-        now = time.monotonic()
-        if len(peers) - len(late) > response_count:
-            response_count, last_response_at, checked = len(peers) - len(late), now, False
-        # Wait longer when all sites are slow.
-        elif (
-            not checked
-            and 2 * response_count >= len(peers)
-            and now - last_response_at >= max(NUMBERS.bid_quiet_s, last_response_at - started_at)
-        ):
-            if has_sufficient_bids(request, timezone.now()):
-                break
-            checked = True
-        time.sleep(POLL_S)
+    futures = {peer: pool.submit(request_bids, request, peer) for peer in peers}
+    deadline = time.monotonic() + rounds.compute_round_remaining_s(request)
+    offline = wait_for_responses(futures, deadline, lambda: has_sufficient_bids(request, timezone.now()))
     pool.shutdown(wait=False, cancel_futures=True)
     raise_if_stopping()
-    for did in late:
-        rounds.record_unanswered_site(
-            request, did, BID_NOT_REQUESTED if futures[did].cancelled() else BID_LATE, late=True
-        )
+    for peer, future in futures.items():
+        if peer in offline:
+            rounds.record_unanswered_site(request, peer.did, BID_OFFLINE)
+        elif future.cancelled() or not future.done():
+            reason = BID_NOT_REQUESTED if future.cancelled() else BID_LATE
+            rounds.record_unanswered_site(request, peer.did, reason, late=True)
 
 
 def _count_unasked_hosts(peers: Sequence[Peer]) -> int:

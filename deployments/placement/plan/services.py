@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -39,6 +40,7 @@ from deployments.placement.bids.services.rounds import (
     list_local_nodes,
     select_sites_for_bids,
 )
+from deployments.placement.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
 from deployments.placement.consent.rules import AllowedSites, Machines, Stranger, build_own_only_reason
 from deployments.placement.consent.selectors import (
     is_confined_to_site,
@@ -56,6 +58,7 @@ from deployments.placement.services.choice import (
     build_placement_problem,
     compare_bids,
     explain_conflict,
+    list_constrained_edges,
     parse_bid_price,
     rank_bidders_by_cost,
     replace_keys_with_names,
@@ -115,10 +118,12 @@ def collect_preview_bids(
     own_site: bool = False,
     own_only: str = "",
     send: BidRequestSender = send_bid_request,
+    are_sufficient: Callable[[Sequence[PricedBid]], bool] = lambda bids: False,
 ) -> tuple[list[PricedBid], list[ReasonLine]]:
     """Return the bids of all nodes and sites for a plan, and the reasons of those that refuse.
 
     With `own_site`, no other site is asked. Nor is one with `own_only`, which then is a reason.
+    Once the bids `are_sufficient`, slow and offline sites are left out, as in a real round.
     """
     priced: list[PricedBid] = []
     reasons: list[ReasonLine] = []
@@ -158,32 +163,51 @@ def collect_preview_bids(
     target_sites, silent = select_sites_for_bids(requested)
     if own_only:
         return priced, reasons + ([build_own_only_reason(own_only)] if target_sites or silent else [])
-    peers = list(Peer.objects.filter(did__in=target_sites))
-    predecessor_ids = requested.claimant.predecessors.ids
-    extra_fields = [
-        build_predecessor_fields(owner, predecessor_ids, peer)
-        | build_outdated_field(requested.outdated, peer)
+    if not (peers := list(Peer.objects.filter(did__in=target_sites))):
+        return priced, reasons + describe_unanswered_sites(silent)
+    pool = ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan")
+    futures = {
+        peer: pool.submit(
+            request_preview_bids,
+            send,
+            requested,
+            peer,
+            build_predecessor_fields(owner, requested.claimant.predecessors.ids, peer)
+            | build_outdated_field(requested.outdated, peer),
+        )
         for peer in peers
-    ]
-    if peers:
-        providers = ContractProviders(requested.contracts)
-        with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
-            for peer, answers, reason in pool.map(
-                functools.partial(request_preview_bids, send, requested), peers, extra_fields
-            ):
-                barred = [_explain_barred_bid(providers, requested, peer, response) for response in answers]
-                reasons += _collect_site_bids(
-                    peer,
-                    [
-                        response
-                        for response, bar_reason in zip(answers, barred, strict=True)
-                        if not bar_reason
-                    ],
-                    priced,
-                )
-                if problem := max([reason, *barred]):
-                    silent[peer.did] = problem
-    return priced, reasons + describe_unanswered_sites(silent)
+    }
+
+    def sort_responses() -> tuple[list[PricedBid], list[ReasonLine], dict[str, str]]:
+        return _sort_site_responses(
+            requested, [future.result() for future in futures.values() if future.done()]
+        )
+
+    # Each request has its own time limit.
+    offline = wait_for_responses(futures, math.inf, lambda: are_sufficient([*priced, *sort_responses()[0]]))
+    silent |= {
+        peer.did: BID_OFFLINE if peer in offline else BID_LATE
+        for peer, future in futures.items()
+        if not future.done()
+    }
+    site_bids, refusals, problems = sort_responses()
+    pool.shutdown(wait=False, cancel_futures=True)
+    return priced + site_bids, reasons + refusals + describe_unanswered_sites(silent | problems)
+
+
+def _sort_site_responses(
+    requested: RequestedEnsemble, responses: Sequence[tuple[Peer, list[BidResponse], str]]
+) -> tuple[list[PricedBid], list[ReasonLine], dict[str, str]]:
+    """Return the bids of other sites, the reasons of their refusals, and the problem with each site that has one."""
+    priced, reasons, problems = list[PricedBid](), list[ReasonLine](), dict[str, str]()
+    providers = ContractProviders(requested.contracts)
+    for peer, bids, reason in responses:
+        barred = [_explain_barred_bid(providers, requested, peer, response) for response in bids]
+        usable = [response for response, bar_reason in zip(bids, barred, strict=True) if not bar_reason]
+        reasons += _collect_site_bids(peer, usable, priced)
+        if problem := max([reason, *barred]):
+            problems[peer.did] = problem
+    return priced, reasons, problems
 
 
 def request_preview_bids(
@@ -286,6 +310,17 @@ def choose_winning_bids(
     chosen = (bid for bid in priced if placement.providers.get(bid.ensemble_node) == str(bid.node.pk))
     won = {bid.ensemble_node: bid for bid in chosen if bid.ensemble_node in names}
     return won, None if placement.is_complete else disputes
+
+
+def _can_place_all_nodes(ensemble: Ensemble, allowed: AllowedSites, bids: Sequence[PricedBid]) -> bool:
+    """Return whether the allowed bids suffice for a placement; False if edges would have to be measured."""
+    usable = [bid for bid in bids if allowed.allows(bid.node.site)]
+    return (
+        not list_constrained_edges(ensemble)
+        and solve_within_time_limit(
+            build_placement_problem(ensemble, list(ensemble.nodes), usable)
+        ).is_complete
+    )
 
 
 def _measure_plan_links(ensemble: Ensemble, priced: Sequence[PricedBid]) -> Sequence[LinkMeasure]:
@@ -399,7 +434,14 @@ def plan_placement(
         )
     )
     bids, lines = collect_preview_bids(
-        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=allowed.own_only, send=send
+        requested,
+        usage,
+        owner=owner,
+        ahead=ahead,
+        own_site=alone,
+        own_only=allowed.own_only,
+        send=send,
+        are_sufficient=functools.partial(_can_place_all_nodes, config, allowed),
     )
     priced, barred = partition_allowed_bids(allowed, bids)
     problem = build_placement_problem(config, list(config.nodes), priced, _measure_plan_links(config, priced))

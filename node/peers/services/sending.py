@@ -343,7 +343,9 @@ def _process_response(to: Destination, request: Envelope, delivery: tuple[bytes,
     data, address, rtt_ms = delivery
     payload = extract_verified_reply(data, request)
     if to.peer is not None:
-        record_peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
+        # A request about running work may wait for news, or carry files. Its time would make the site look far away.
+        is_about_work = request.behavior.startswith("/dms/ensemble/")
+        record_peer_seen(to.peer, address=address, rtt_ms=None if is_about_work else rtt_ms)
         if isinstance(data, ResponseBytes):
             record_response_origin(to.peer, data)
     return PeerResponse(require_not_refused(payload, to), to.handle.did, address, rtt_ms)

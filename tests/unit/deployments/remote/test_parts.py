@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from datetime import timedelta
 from typing import Any
 
@@ -15,7 +16,10 @@ from capabilities.services import authorize, ensure_peer_identity
 from deployments.engine.advance import deployment_advance
 from deployments.entry.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.rules.signed import sign_refusal
+from deployments.placement.bids.services.waiting import BID_OFFLINE
+from deployments.placement.plan.services import collect_preview_bids
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.routing import resolve_reported_host
@@ -23,6 +27,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from node.actors.rules.envelope import Envelope
+from node.machine.services.ledger import NOBODY_AHEAD
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories
@@ -164,6 +169,29 @@ def test_unreachable_site_does_not_delay_the_bidding_round(
     sites.collect(request.pk)
     assert there.told[0] == "request"
     assert allowed_s[0] <= NUMBERS.bid_unreachable_s
+
+
+def test_plan_that_fits_does_not_wait_for_an_offline_site(here: LocalSite, there: FakeProvider) -> None:
+    Peer.objects.update(last_error_at=timezone.now(), last_error="no connection")
+    is_planned, has_given_up = threading.Event(), threading.Event()
+
+    def send(peer: Peer, request: object) -> None:
+        is_planned.wait(60.0)
+        has_given_up.set()
+
+    _, reasons = collect_preview_bids(
+        RequestedEnsemble.from_ensemble(
+            factories.parse_or_refuse(factories.make_ensemble({"one": factories.make_allocation()}))[0]
+        ),
+        None,
+        owner=here.root,
+        ahead=NOBODY_AHEAD,
+        send=send,
+        are_sufficient=lambda bids: True,
+    )
+    assert not has_given_up.is_set()
+    is_planned.set()
+    assert reasons[-1]["message"].endswith(BID_OFFLINE)
 
 
 def test_late_and_duplicate_bids_are_ignored(here: LocalSite, there: FakeProvider) -> None:

@@ -166,3 +166,12 @@ def test_repeated_answers_do_not_write_the_peer_row_each_time(street, django_ass
     peer.refresh_from_db()
     sending.invoke_peer(build_peer_destination(peer), "/x", None)
     assert Peer.objects.get(pk=peer.pk).state == "reachable"
+
+
+def test_request_that_may_wait_for_news_does_not_count_as_the_round_trip(street):
+    peer = street.known()[0]
+    Peer.objects.update(rtt_ms=40_000.0, last_seen_at=None)
+    peer.refresh_from_db()
+    sending.invoke_peer(build_peer_destination(peer), "/dms/ensemble/abcdefgh/allocation/logs", None)
+    peer.refresh_from_db()
+    assert (peer.state, peer.rtt_ms) == ("reachable", 40_000.0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from dataclasses import replace
 from datetime import timedelta
@@ -19,19 +20,21 @@ from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules import sampling
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.rules.sampling import Wave, start_tally
-from deployments.placement.bids.services import rounds
+from deployments.placement.bids.services import rounds, waiting
 from deployments.placement.bids.services import sampling as waves
 from node.actors import actor
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.outside import OUTSIDE
+from node.peers.rules.endpoint import EndpointStatus
 from node.peers.services import host
 from tests.support.deployments import factories
 from tests.support.deployments.factories import parse_or_refuse
+from tests.support.endpoint_status import ReportedEndpoint
 from tests.support.rows import create_instance_row
 from tests.support.services import wait_for
 from workers.remote import bids
-from workers.remote.bids import BID_LATE, collect_remote_bids
+from workers.remote.bids import collect_remote_bids
 
 pytestmark = pytest.mark.slow
 
@@ -282,10 +285,51 @@ def test_slow_site_is_awaited_only_while_bids_are_missing(request_row: BidReques
     assert list(request_row.unanswered) == ([slow.did] if enough else [])
 
 
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    ("has_failed", "connection", "is_awaited"),
+    [(True, "none", False), (False, "silent", False), (True, "open", True), (False, "none", True)],
+    ids=["known as offline", "just gone", "just back", "slow"],
+)
+def test_only_an_online_site_is_awaited_once_bids_suffice(
+    request_row: BidRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    has_failed: bool,
+    connection: str,
+    is_awaited: bool,
+) -> None:
+    endpoint = ReportedEndpoint()
+    quick, other = site(), endpoint.connect_site("other", is_direct=True, rtt_ms=40)
+    other.last_error_at = timezone.now() if has_failed else None
+    if connection == "none":
+        endpoint.connections.clear()
+    endpoint.silent_keys = frozenset({other.endpoint_key} if connection == "silent" else ())
+    may_answer, checks = threading.Event(), itertools.count()
+
+    def read_status() -> EndpointStatus:
+        if Bid.objects.exists() and next(checks) == 3:
+            may_answer.set()  # the round has gone on after the first bid
+        return endpoint.read_status()
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        if peer == quick or may_answer.wait(60.0):
+            bid(request, peer)
+        close_old_connections()
+
+    monkeypatch.setattr(waiting, "read_endpoint_status", read_status)
+    monkeypatch.setattr(waiting, "NUMBERS", replace(NUMBERS, bid_quiet_s=60.0))
+    collect_remote_bids(request_row, [quick, other], asks)
+    assert Bid.objects.count() == (2 if is_awaited else 1)
+    may_answer.set()
+    wait_for(lambda: Bid.objects.count() == 2, what="the last bid")
+    request_row.refresh_from_db()
+    assert request_row.unanswered == ({} if is_awaited else {other.did: waiting.BID_OFFLINE})
+
+
 @pytest.mark.django_db
 def test_site_is_late_by_its_flag_and_not_by_its_reason(request_row: BidRequest) -> None:
     rounds.record_unanswered_site(request_row, "did:slow", "any words", late=True)
     rounds.record_unanswered_site(request_row, "did:refusing", "any words", late=True)
-    rounds.record_unanswered_site(request_row, "did:refusing", BID_LATE)
+    rounds.record_unanswered_site(request_row, "did:refusing", waiting.BID_LATE)
     request_row.refresh_from_db()
     assert rounds.list_late_sites(request_row) == ["did:slow"]
