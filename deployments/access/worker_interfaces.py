@@ -198,6 +198,9 @@ class FileStore(Protocol):
     def read(self, digest: str) -> bytes:
         """Return a part."""
 
+    def read_bundle(self, digest: str) -> Bundle:
+        """Return the document of a bundle."""
+
     def commit_bundle(self, digest: str) -> Bundle:
         """Check that a bundle is here with all its parts, and keep it."""
 

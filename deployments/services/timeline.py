@@ -24,6 +24,7 @@ from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task that reports a job to its orchestrator.
 REPORT_TASK = "workers.tasks.sites.report"
+PROGRESS_REPORT_S = 1.0
 _event_batch: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", default=None)
 
 
@@ -122,8 +123,13 @@ def load_last_start_time(deployment: Deployment) -> datetime:
     return rows.first() or deployment.created_at
 
 
-def broadcast_deployment_change(deployment: Deployment, nodes: Iterable[Any] = ()) -> None:
-    """Update open pages about the deployment, and report to the orchestrator if it is a job."""
+def broadcast_deployment_change(
+    deployment: Deployment, nodes: Iterable[Any] = (), *, is_progress: bool = False
+) -> None:
+    """Update open pages about the deployment, and report to the orchestrator if it is a job.
+
+    `is_progress`: only the text of a step has changed. Most steps end too soon to be worth a report.
+    """
     groups = [f"deployment.{deployment.pk}", f"identity.{deployment.owner_id}"]
     if deployment.team_id is not None:
         groups.append(f"team.{deployment.team_id}")
@@ -132,4 +138,6 @@ def broadcast_deployment_change(deployment: Deployment, nodes: Iterable[Any] = (
     groups += [f"node.{pk}" for pk in {deployment.orchestrator_id, *nodes}]
     publish_live_update(*groups)
     if deployment.site and deployment.status != states.COMMITTING:  # the answer to the commit reports that
-        enqueue_on_commit(REPORT_TASK, deployment.pk, queue=NETWORK_QUEUE)
+        enqueue_on_commit(
+            REPORT_TASK, deployment.pk, queue=NETWORK_QUEUE, after_s=PROGRESS_REPORT_S if is_progress else 0.0
+        )

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import base64
 import itertools
 import logging
 import time
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -122,7 +124,9 @@ def _fetch_from_site(allocation: Allocation, site: str) -> None:
     response = request_version(allocation, site)
     if not response.awaited:
         left, digest = response.to_record(), response.bundle or ""
-        record_results(allocation, *(_fetch_version(allocation, left, digest) if digest else (left, "")))
+        if digest:
+            left, digest = _fetch_version(allocation, left, digest, map(base64.b64decode, response.chunks))
+        record_results(allocation, left, digest)
 
 
 def request_version(allocation: Allocation, site: str) -> ResultsResponse:
@@ -157,10 +161,14 @@ def _fetch_from_worker(allocation: Allocation, version: ResultsVersion) -> None:
         record_results(allocation, left, "")
 
 
-def _fetch_version(allocation: Allocation, left: AttemptResults, digest: str) -> tuple[AttemptResults, str]:
+def _fetch_version(
+    allocation: Allocation, left: AttemptResults, digest: str, received: Iterable[bytes] = ()
+) -> tuple[AttemptResults, str]:
     """Return the record of what has come, and its digest. Raise Refusal if another try may bring it."""
     _discard_abandoned_version(allocation, digest)
-    transfer = ResultsTransfer(allocation, digest, require_space=partial(require_copy_space, limits=()))
+    transfer = ResultsTransfer(
+        allocation, digest, require_space=partial(require_copy_space, limits=()), received=received
+    )
     try:
         paths, size = transfer.run(len(left.places))
     except MissingChunkError:

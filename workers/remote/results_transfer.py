@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Part
 from deployments.remote.services.routing import build_instance_reference
 from deployments.rules.paths import build_allocation_path
-from deployments.spec.formats.bundle import Bundle
+from deployments.spec.formats.bundle import Bundle, compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FOLDER, LINK, InvalidBundleError
 from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE
 from deployments.storage.results.copies import require_results_size
@@ -28,7 +28,7 @@ class ResultsTransfer:
     """One fetch. It is its own `ChunkSource`, so that it can limit what a site sends.
 
     `require_space` gets the bytes that are about to come, and `require_wanted` is called for each chunk.
-    Both may raise.
+    Both may raise. `received` are chunks that have come unasked, which are used only if the version needs them.
     """
 
     def __init__(
@@ -38,12 +38,14 @@ class ResultsTransfer:
         *,
         require_space: Callable[[int], None],
         require_wanted: Callable[[], None] = lambda: None,
+        received: Iterable[bytes] = (),
     ) -> None:
         self.name = job.node.name
         # The time for which it has waited for data that came: a machine that is off does not use the line.
         self.busy_s = 0.0
         self._job, self._digest, self._store = job, digest, ResultsStore.for_job(job)
         self._require_space, self._require_wanted = require_space, require_wanted
+        self._received = {compute_chunk_digest(data): data for data in received}
         # The first chunk is the bundle's document.
         self._approved_bytes = BUNDLE_CHUNK_BYTES
 
@@ -83,6 +85,9 @@ class ResultsTransfer:
 
     def _open_chunks(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         job = self._job
+        # The fetcher asks again for the others.
+        if at_hand := [chunk for group in groups for chunk in group if chunk in self._received]:
+            return map(self._received.pop, at_hand)
         if not job.node.site:
             return SiteSnapshots().read_chunks(job, digest, (chunk for group in groups for chunk in group))
         part = Part.objects.filter(deployment=job.deployment_id, site=job.node.site).first()

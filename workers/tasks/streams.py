@@ -55,7 +55,6 @@ SNAPSHOTS = Lane("snapshots of results", NUMBERS.results_snapshots_at_once)
 @KEEPING(load_supply_holder)
 def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
-    send_once(KEEP_RESULTS, allocation_id, queue=NETWORK_QUEUE)
     remote_logs.keep_if_due(allocation_id)
     _wake_array(allocation_id)
     _copy_to_site_storage(allocation_id)

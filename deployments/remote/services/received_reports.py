@@ -21,7 +21,7 @@ from deployments.billing.cost.services.mirror import (
     record_span_ends,
 )
 from deployments.lifecycle.allocation.rules.recovery import may_run_again
-from deployments.lifecycle.allocation.services.checkpoints import NOT_DUE, request_checkpoints
+from deployments.lifecycle.allocation.services.checkpoints import KEEP_RESULTS, NOT_DUE, request_checkpoints
 from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
 from deployments.lifecycle.allocation.services.recovery import wake_restarting_group
 from deployments.lifecycle.nodes.services.loss import record_node_lost, record_node_return
@@ -95,6 +95,7 @@ Status = Allocation.Status
 # The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
 KEEP_LOG_TASK = "workers.tasks.streams.keep_log"
 LEAVING = timedelta(seconds=5)
+CACHE_COMPARISON_S = 3.0
 
 
 def mark_unreconciled(deployment: Deployment) -> None:
@@ -165,7 +166,8 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
         for row in list_part_instances(part).exclude(over).select_related("node").defer("spec")
     }
     names = {name for name, _ in rows}
-    started, changed, ended, strays = [], False, False, False
+    started, ended = list[Allocation](), list[Allocation]()
+    changed = strays = False
     job = JobReport(report.reason, report.lease_over)
     for instance_report in report.parse_instance_reports():
         row = rows.pop((instance_report.name, instance_report.round), None)
@@ -199,7 +201,7 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
                     row, instance_report, names
                 )
             started += [row] if row.started_at not in (None, before[0]) else []
-            ended |= row.ended_at != before[1]
+            ended += [row] if row.ended_at != before[1] else []
         wanted_here = row is not None and choose_instance_desired(row) in states.WANTED
         strays |= instance_report.wanted and not instance_report.observed.ended and not wanted_here
     if report.generation == part.observed_generation:
@@ -218,7 +220,13 @@ def _apply_instance_reports(part: Part, report: JobState, now: datetime) -> None
         wake_part_sender(part)
     if started or ended:
         record_remote_mounts(started, now)
-        enqueue_on_commit(COMPARE, part.site, queue=NETWORK_QUEUE)
+        # Work without volumes changes only a cache. Its first line and its results come first.
+        has_volumes = any(
+            load_version_allocations(row.version_id)[row.name].spec.volumes for row in (*started, *ended)
+        )
+        enqueue_on_commit(
+            COMPARE, part.site, queue=NETWORK_QUEUE, after_s=0.0 if has_volumes else CACHE_COMPARISON_S
+        )
     if changed:
         mark_unreconciled(part.deployment)
         broadcast_deployment_change(part.deployment)
@@ -327,6 +335,7 @@ def _store_observed_state(deployment: Deployment, row: Allocation, observed: Obs
     for name, value in values.items():
         setattr(row, name, value)
     if (row.status, row.attempt) != before and observed.ended:
+        enqueue_on_commit(KEEP_RESULTS, row.pk, queue=NETWORK_QUEUE)
         enqueue_on_commit(KEEP_LOG_TASK, row.pk, queue=NETWORK_QUEUE)
     if (row.status, row.attempt) != before:
         if before == (Status.RUNNING, row.attempt) and row.reason == Cause.START_FAILED:

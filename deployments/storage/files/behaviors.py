@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
+from typing import Final
 
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
@@ -23,7 +24,7 @@ from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.jobs import get_job_instance
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
-from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX, iter_chunk_sizes
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.dataset.services import record_dataset_copies
 from deployments.storage.files.messages import (
@@ -55,9 +56,13 @@ from deployments.storage.files.site_downloads import (
     read_bundle_chunks,
 )
 from deployments.storage.results.copies import require_snapshot_access
+from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.release import build_release_path, release_guest_results
 from deployments.storage.results.versions import load_recorded_results
 from node.actors.registry import Call, behavior
+
+# The receiver may have these bytes already. On a home's line, they still cost less than asking for them.
+FIRST_CHUNKS_BYTES: Final = 128 * 1024
 
 
 @behavior("/dms/node/deployment/files/missing", request=PartNames, response=MissingParts)
@@ -100,10 +105,10 @@ def _read_predicted_chunks(store: FileStore, digest: str, site: str) -> Iterator
         yield from map(store.read, store.predict_missing_chunks(digest, site)[: CHUNKS_PER_REQUEST_MAX - 1])
 
 
-def _build_parts_response(chunks: Iterable[bytes]) -> Parts:
+def _build_parts_response(chunks: Iterable[bytes], max_bytes: int = BUNDLE_CHUNK_BYTES) -> Parts:
     """Return as many of the chunks as fit into a message."""
     encoded: list[str] = []
-    left = BUNDLE_CHUNK_BYTES
+    left = max_bytes
     for data in chunks:
         left -= len(data)
         if encoded and left < 0:
@@ -132,8 +137,24 @@ def allocation_results_version(call: Call, request: OfAllocation) -> ResultsResp
             return ResultsResponse()
         left = saved.record
     if reader := source.open(allocation, left.attempt):
-        return ResultsResponse.from_record(reader.version.record, reader.version.digest)
+        chunks = _read_first_chunks(reader, GuestRateLimit(allocation.node_id, call.invoker))
+        return ResultsResponse.from_record(reader.version.record, reader.version.digest, chunks)
     return ResultsResponse.from_record(replace(left, places=()) if any(left.places) else left, "")
+
+
+def _read_first_chunks(reader: ResultsReader, rate_limit: GuestRateLimit) -> list[str]:
+    """Return the chunks with which every fetch of a version begins. For a small version, those are all."""
+    store, digest = reader.store, reader.version.digest
+    try:
+        bundle = store.read_bundle(digest)
+        names = [digest, *bundle.list]
+        if bundle.size <= FIRST_CHUNKS_BYTES:
+            names += dict(iter_chunk_sizes(store.read_entries(digest)))
+        chunks = _build_parts_response(map(store.read, names), FIRST_CHUNKS_BYTES).chunks
+        rate_limit.delay_response(sum(map(len, chunks)))
+    except Refusal:
+        return []  # the request for the chunks gets this refusal
+    return chunks
 
 
 @behavior(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Sequence
 from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, StringConstraints
@@ -135,15 +136,19 @@ class ResultsResponse(Message):
         [], alias="Omissions", description="The kind and the path for each sentence of `LeftOut`."
     )
     awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")
+    chunks: list[str] = Field(
+        [], alias="Parts", description="The first chunks in base64. Small results need no further request."
+    )
 
     @classmethod
-    def from_record(cls, left: AttemptResults, digest: str) -> Self:
+    def from_record(cls, left: AttemptResults, digest: str, chunks: Sequence[str] = ()) -> Self:
         """Return the response for a version."""
         return cls(
             bundle=digest or None,
             places=list(left.places),
             left_out=list(left.left_out),
             omissions=dump_omissions(left.omissions),
+            chunks=list(chunks),
         )
 
     def to_record(self) -> AttemptResults:

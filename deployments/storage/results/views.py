@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import posixpath
 import threading
+import time
 from collections.abc import Iterator
 from functools import partial
 
 from django.http import HttpResponseBase
+from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
@@ -29,6 +31,7 @@ from deployments.storage.results.versions import describe_awaited_results
 
 # When to ask again for the results of work that has not ended.
 RUNNING_RETRY_S = 5
+ARRIVAL_S, ARRIVAL_CHECK_S = 2.0, 0.015
 
 
 def build_results_response(
@@ -50,6 +53,19 @@ def build_results_response(
             call_when_sent(response, partial(record_fetched_paths, reader, identity, ["/"]))
     response.headers["ETag"] = f'"{reader.version.digest}"'
     return response
+
+
+def wait_for_recent_results(allocation: Allocation) -> None:
+    """Wait a moment for the results of an allocation that has just ended elsewhere. Small ones are about to arrive."""
+    if allocation.end_known_at is None:
+        return
+    source, left_s = (
+        get_results_source(),
+        (allocation.end_known_at - timezone.now()).total_seconds() + ARRIVAL_S,
+    )
+    deadline = time.monotonic() + min(left_s, ARRIVAL_S)
+    while time.monotonic() < deadline and source.awaited(allocation):
+        time.sleep(ARRIVAL_CHECK_S)
 
 
 def require_final_results(allocation: Allocation) -> ResultsReader:

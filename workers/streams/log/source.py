@@ -123,8 +123,8 @@ class AllocationLogs:
         for attempt, batch in self._read_attempts(allocation, query, stopped, replace(cursor)):
             cursor.switch_attempt(attempt)
             if not size:
-                # After the first piece, wait only a moment for more, so that they travel together.
-                ends_at = min(ends_at, time.monotonic() + NUMBERS.stream_gather_s)
+                # Wait a moment for more pieces, so that they travel together. A person waits for a log's first one.
+                ends_at = min(ends_at, time.monotonic() + (NUMBERS.stream_gather_s if cursor.last_ns else 0))
             for piece in batch:
                 if size and size + len(piece[2]) > most_bytes:
                     if query.omit_redraws and (next_ns := piece[0] - piece[0] % MARK_NS) > cursor.last_ns:

@@ -107,17 +107,16 @@ def store_instance_reports(reports: Sequence[InstanceReport]) -> list[ReportRece
             _store_prepared(row, prepared, now)
         refusals = _store_starts(select_reports(StartedReport), now)
         _store_ends(select_reports(EndedReport), now)
-        _mark_unreconciled(
-            [
-                row.deployment
-                for row, report in select_reports(InstanceReport)
-                if not isinstance(report, ProgressReport)
-            ]
-        )
+        changed = [
+            row.deployment
+            for row, report in select_reports(InstanceReport)
+            if not isinstance(report, ProgressReport)
+        ]
+        _mark_unreconciled(changed)
         for deployment, node_id in {
             (row.deployment, row.node_id) for row, _ in select_reports(InstanceReport)
         }:
-            broadcast_deployment_change(deployment, [node_id])
+            broadcast_deployment_change(deployment, [node_id], is_progress=deployment not in changed)
     return [
         ReportReceipt(applies and report.key not in refusals, refusals.get(report.key, ""))
         for report, applies in zip(reports, fits, strict=True)

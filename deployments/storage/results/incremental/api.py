@@ -30,6 +30,7 @@ from deployments.storage.results.views import (
     require_final_results,
     require_offline_results,
     resolve_results_path,
+    wait_for_recent_results,
 )
 
 # The names of the actions that `IncrementalResultsMixin` adds.
@@ -108,6 +109,7 @@ class IncrementalResultsMixin:
         elif query["copy"]:
             reader = require_offline_results(allocation).reader
         else:
+            wait_for_recent_results(allocation)
             reader = require_final_results(allocation)
         lines = iter_manifest_lines(reader, resolve_results_path(reader, query["path"]))
         return build_checked_stream(allocation, get_caller_identity(request), lines, "application/x-ndjson")

@@ -9,11 +9,15 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import ProgressReport
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.monitoring.progress.rules import ProgressBar
 from deployments.monitoring.progress.services import store_progress_bar
 from deployments.remote.services.reports import find_due_job_report
+from deployments.services import timeline
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from workers.runner.job import build_attempt_fields
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 BAR = ProgressBar(at=datetime(2026, 1, 1, tzinfo=UTC), description="Epoch 3", done=4, total=10, percent=40)
@@ -32,3 +36,14 @@ def test_new_bar_waits_for_the_next_regular_report(node, other) -> None:
     report = find_due_job_report(guest.key, now + timedelta(seconds=NUMBERS.job_report_s))
     assert report is not None
     assert [instance.progress_bar for instance in report.state.parse_instance_reports()] == [BAR]
+
+
+def test_step_of_a_start_is_reported_later_than_the_start(node, other, monkeypatch) -> None:
+    guest = FakeOrchestrator(other, node, factories.make_ensemble({"main": factories.make_allocation()}))
+    guest.hold("main")
+    guest.wish("run", "main").send()
+    delays_s: list[float] = []
+    monkeypatch.setattr(timeline, "enqueue_on_commit", lambda *_, queue, after_s: delays_s.append(after_s))
+    store_instance_reports([ProgressReport(**build_attempt_fields(guest.row("main")), text="fetching files")])
+    factories.started(guest.row("main"))
+    assert delays_s == [timeline.PROGRESS_REPORT_S, 0]

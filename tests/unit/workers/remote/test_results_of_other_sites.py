@@ -23,6 +23,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.models import Allocation
+from deployments.spec.formats.bundle import compute_chunk_digest, iter_chunk_sizes
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.storage.results.versions import (
     describe_awaited_results,
@@ -111,6 +112,27 @@ def test_reader_is_asked_to_wait_until_results_are_fully_copied(ended: Allocatio
         fetch_if_due(ended.pk)
     assert seen == {"results_awaited", b"learned"}
     assert read(ended) == b"learned"
+
+
+@pytest.mark.parametrize(("first_count", "further_count"), [(9, 0), (2, 1)])
+def test_chunks_that_come_with_the_version_are_not_requested(
+    ended: Allocation, there: LogProvider, tmp_path: Path, first_count: int, further_count: int
+) -> None:
+    store, answer, requests = ResultsStore(tmp_path / "there"), there.answer, []
+
+    def answer_with_chunks(envelope: Envelope) -> dict[str, Any]:
+        if "Bundle" not in (response := answer(envelope)):
+            requests.append(envelope)
+            return response
+        digest = response["Bundle"]
+        names = [digest, *store.read_bundle(digest).list, *dict(iter_chunk_sizes(store.read_entries(digest)))]
+        chunks = [*map(store.read, names[:first_count]), b"foreign"]
+        return response | {"Parts": [base64.b64encode(chunk).decode() for chunk in chunks]}
+
+    there.answer = answer_with_chunks
+    fetch_if_due(ended.pk)
+    assert (read(ended), len(requests)) == (b"learned", further_count)
+    assert ResultsStore.for_job(ended).list_missing_chunks([compute_chunk_digest(b"foreign")])
 
 
 def test_results_that_arrive_during_a_request_are_found(ended: Allocation) -> None:

@@ -94,6 +94,12 @@ def test_ended_guest_gets_its_stored_results_and_nothing_else(here, guest):
     assert not release_and_free(guest, Bundles=[digest])
 
 
+def test_small_results_come_whole_with_their_version(guest, tmp_path):
+    chunks = guest.ask("allocation/results/version")["Parts"]
+    (store := ResultsStore(tmp_path)).add_all(list(map(base64.b64decode, chunks)))
+    assert store.commit_bundle(guest.version.digest, uploads=False).entries
+
+
 def test_other_sites_neither_read_nor_release_the_results(here, guest):
     stranger, neighbour = FakeSite(name="stranger"), FakeSite(name="neighbour")
     upsert_peer(neighbour.record(), Peer.Via.JOINED)
