@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -30,7 +31,7 @@ from node.models import Volume
 from node.storage.services import drop_stored_group
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
-from workers.storage.dataset.store import DatasetStore
+from workers.storage.dataset.store import DatasetStore, PublishingStore
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.transfer.endpoint import sanitize_remote_text
 from workers.streams.remote_terminal import ConnectionLostError
@@ -103,16 +104,15 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
         if size > max_bytes:
             raise Refusal("no_room", f"the dataset does not fit: {reason}")
 
-    builder = BundleBuilder(store, on_growth)
-    with closing(
-        AllocationTerminals().open_volume(volume.pk, ExecCommand(files="pack", argv=("/.",)))
-    ) as terminal:
-        terminal.close_input()
-        builder.add(_stream_archive(terminal, builder.left_out))
-    _require_unwritten(_require_source_volume(version), started_at)
-    bundle = builder.finish()
-    store.ensure_tree(bundle.digest)
-    store.drop_unpacked_chunks(bundle.digest)  # an earlier version may have had this tree already
+    store.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.TemporaryFile(dir=store.root) as spool:
+        builder = BundleBuilder(PublishingStore(store.root, spool), on_growth)
+        command = ExecCommand(files="pack", argv=("/.",))
+        with closing(AllocationTerminals().open_volume(volume.pk, command)) as terminal:
+            terminal.close_input()
+            builder.add(_stream_archive(terminal, builder.left_out))
+        _require_unwritten(_require_source_volume(version), started_at)
+        bundle = builder.finish()
     store.flush_bundle(bundle.digest)  # people delete the volume next
     more = len(builder.left_out) - OMISSIONS_SHOWN_MAX
     note = "; ".join([*builder.left_out[:OMISSIONS_SHOWN_MAX], *([f"{more:,} more"] if more > 0 else [])])

@@ -14,17 +14,24 @@ import sqlite3
 import threading
 import uuid
 import weakref
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from django.conf import settings
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import DatasetVersion
-from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, compute_chunk_digest
+from deployments.spec.formats.bundle import (
+    COPIES_VOLUME,
+    DATASETS_VOLUME,
+    Bundle,
+    compute_chunk_digest,
+    iter_chunk_sizes,
+)
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, decode_file_name
 from node.volume.person_keys import derive_keeper_folder
 from node.workers.progress import Reporter, ignore_progress
@@ -100,10 +107,10 @@ class DatasetStore(BundleStore):
                 with database:
                     database.executemany("INSERT OR IGNORE INTO place VALUES (?, ?, ?)", rows)
             new.replace(places)
-            self.drop_unpacked_chunks(digest)
+            self._drop_unpacked_chunks(digest)
         return tree
 
-    def drop_unpacked_chunks(self, digest: str) -> None:
+    def _drop_unpacked_chunks(self, digest: str) -> None:
         """Delete the chunks that the tree of a bundle has, too."""
         for entry in self.read_entries(digest):
             for chunk in entry.chunks:
@@ -144,6 +151,43 @@ class DatasetStore(BundleStore):
 
     def _record_size(self, size: int, *, anew: bool = False) -> None:
         """Count nothing: the quota and the disk limit these files."""
+
+
+class PublishingStore(DatasetStore):
+    """Makes one version. Its chunks wait in `spool`, because they need no files of their own once the tree exists."""
+
+    def __init__(self, root: Path, spool: BinaryIO) -> None:
+        super().__init__(root)
+        self._spool = spool
+        self._sizes_and_offsets: dict[str, tuple[int, int]] = {}
+
+    def write_chunks(self, chunks: Mapping[str, bytes]) -> None:
+        """Append the chunks that are new to the spool."""
+        for digest, data in chunks.items():
+            if digest not in self._sizes_and_offsets:
+                self._sizes_and_offsets[digest] = (len(data), self._spool.tell())
+                self._spool.write(data)
+
+    def commit_bundle(self, digest: str, *, uploads: bool = True) -> Bundle:
+        """Store the list and the tree of the bundle, and then its index. Raise Unfit."""
+        self._spool.flush()
+        bundle, stored = self.read_bundle(digest), self.site_storage
+        names = {bytes.fromhex(chunk) for chunk, _ in iter_chunk_sizes(self.read_entries(digest))}
+        for chunk in (digest, *bundle.list):
+            super().write_chunks({chunk: self.read(chunk)})
+            names.add(bytes.fromhex(chunk))
+        self.get_bundle_folder(digest).mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.ensure_tree(digest)
+        self._write_index(digest, names, stored, uploads=uploads)
+        return bundle
+
+    def _drop_unpacked_chunks(self, digest: str) -> None:
+        """Delete nothing: they go with the spool."""
+
+    def _read_local(self, digest: str) -> bytes | None:
+        if digest not in self._sizes_and_offsets:
+            return super()._read_local(digest)
+        return os.pread(self._spool.fileno(), *self._sizes_and_offsets[digest])
 
 
 def _format_mount_marker(owner_key: str) -> str:

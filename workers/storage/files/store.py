@@ -254,19 +254,25 @@ class BundleStore:
                 if self._read_local(chunk) is None:
                     raise MissingChunkError(chunk)
                 raise InvalidBundleError(f"the chunk {chunk[:16]} has another size than its file says")
-        index = b"".join(sorted(names))
         if stored:
             sizes = stored.load_chunk_sizes(elsewhere)
             for chunk, size in elsewhere.items():
                 if sizes.get(chunk) != size:
                     raise MissingChunkError(chunk)
-            if uploads:
-                self._upload_bundle(stored, digest, index)
+        self._write_index(digest, names, stored, uploads=uploads)
+        return bundle
+
+    def _write_index(
+        self, digest: str, names: set[bytes], stored: StoredChunks | None, *, uploads: bool
+    ) -> None:
+        """Make a bundle complete, whose chunks `names` can all be read."""
+        index = b"".join(sorted(names))
+        if stored and uploads:
+            self._upload_bundle(stored, digest, index)
         with open_atomic_file(self.get_bundle_folder(digest) / INDEX) as file:
             _write(file, index)
         if stored is None and uploads:
             self.upload_to_site_storage(digest)  # a move that has begun meanwhile may have passed this store
-        return bundle
 
     def upload_to_site_storage(self, digest: str, *, again: bool = False) -> None:
         """Give the site's storage a complete bundle that it lacks. `again`: also look for each chunk of one it has."""

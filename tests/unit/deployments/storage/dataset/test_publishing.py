@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from deployments.models import Allocation, ExecSession
 from deployments.spec.ensemble.workload.files import FileSpec
+from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
 from tests.support.deployments import factories
@@ -18,6 +19,7 @@ from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.browse import flush
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
+from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow
 
@@ -53,6 +55,19 @@ def test_an_unchanged_volume_is_stored_once(scene, publish):
     assert publish().digest == publish().digest != ""
     files = [one for one in DatasetStore.for_originals(scene.alice.did).root.rglob("*") if one.is_file()]
     assert [one.name for one in files if one.read_bytes() == CONTENT.encode()] == ["file"]
+
+
+def test_content_gets_no_chunk_file_and_is_read_from_the_tree(scene, publish, monkeypatch):
+    written, write_chunks = [], BundleStore.write_chunks
+    monkeypatch.setattr(
+        BundleStore,
+        "write_chunks",
+        lambda store, chunks: (written.extend(chunks), write_chunks(store, chunks)),
+    )
+    digest, chunk = publish().digest, compute_chunk_digest(CONTENT.encode())
+    store = DatasetStore.for_originals(scene.alice.did)
+    assert set(written) == {digest, *store.read_bundle(digest).list}
+    assert store.is_chunk_in_bundle(digest, chunk) and store.read(chunk) == CONTENT.encode()
 
 
 @pytest.mark.parametrize(("read_only", "state"), [(True, "ready"), (False, "failed")])
