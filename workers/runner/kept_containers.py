@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 
-from django.utils import timezone
-
 from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Allocation
 from node.machine.services.kept_containers import delete_kept_container_rows
@@ -59,14 +57,18 @@ def _can_be_kept(allocation: Allocation) -> bool:
 
 
 def _measure(allocation: Allocation, executor: Runtime, execution_id: str) -> None:
-    KeptContainer.objects.update_or_create(
+    row = KeptContainer(
         node_id=allocation.node_id,
         allocation_id=allocation.pk,
-        defaults={
-            "owner_id": allocation.owner_id,
-            "deployment_id": allocation.deployment_id,
-            "executor": executor.name,
-            "size_bytes": executor.measure_disk_usage(execution_id),
-            "measured_at": timezone.now(),
-        },
+        owner_id=allocation.owner_id,
+        deployment_id=allocation.deployment_id,
+        executor=executor.name,
+        size_bytes=executor.measure_disk_usage(execution_id),
+    )
+    # One statement: on SQLite, all other instances that stop wait while this one writes.
+    KeptContainer.objects.bulk_create(
+        [row],
+        update_conflicts=True,
+        unique_fields=["allocation_id", "node"],
+        update_fields=["owner", "deployment_id", "executor", "size_bytes", "measured_at"],
     )

@@ -172,9 +172,13 @@ class VolumeMeter:
         self._written.pop(allocation.execution_id, None)
         # Its uploads and datasets have grown without a charge, and would be measured only minutes later.
         managed = Volume.objects.filter(
-            node=allocation.node_id, owner=allocation.owner_id, name__in=MANAGED_VOLUMES
-        )
-        managed.exclude(name=JOB_CACHE_VOLUME).update(measured_at=None)
+            node=allocation.node_id,
+            owner=allocation.owner_id,
+            name__in=MANAGED_VOLUMES,
+            measured_at__isnull=False,
+        ).exclude(name=JOB_CACHE_VOLUME)
+        if managed.exists():  # instances that stop together would otherwise all wait for the right to write
+            managed.update(measured_at=None)
 
     def _reset_measurements(self, node: Node) -> None:
         """Charge no allocation for changes that happened while no worker ran."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -29,6 +32,9 @@ from node.outside import OUTSIDE
 from node.peers.exclusions import record_agreement_end
 from tests.support.deployments import factories
 from tests.support.node.hardware import FixedProbe, make_usage
+from workers.executors.base import ExecutionState
+from workers.runner.kept_containers import measure_if_kept
+from workers.storage.volume.services import VOLUME_METER
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIB = 1 << 30
@@ -97,6 +103,22 @@ def test_kept_files_are_not_free_for_others_until_their_deployment_is_deleted(
     assert "delete stopped deployments" in reason.hint
     delete_ended_deployments([stopped.pk], actor="")
     assert ledger(node).free.disk_bytes == 5 * GIB
+
+
+def test_stopping_instance_writes_once_before_its_report(node: Node, owner: Identity) -> None:
+    allocation = running(node, owner, tree("db")).allocations.get()
+    for size in (1, 2):
+        executor: Any = SimpleNamespace(
+            name="docker",
+            inspect=lambda _: SimpleNamespace(state=ExecutionState.EXITED),
+            measure_disk_usage=lambda _, size=size: size,
+        )
+        with CaptureQueriesContext(connection) as queries:
+            measure_if_kept(allocation, executor)
+            VOLUME_METER.measure_final_usage(allocation)
+        verbs = [query["sql"].split()[0] for query in queries]
+        assert [verb for verb in verbs if verb != "SELECT"] == ["INSERT"]
+        assert KeptContainer.objects.get().size_bytes == size
 
 
 def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, stopped: Deployment) -> None:
