@@ -85,6 +85,12 @@ def test_new_account_gets_a_single_use_login_link(site: Site, eve: dict[str, Any
     assert lately
 
 
+def test_list_of_a_running_site_loads_no_django(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    done = site.cli("people", "list")
+    assert "admin" in done.stdout and "click" in done.stderr and "django.db" not in done.stderr
+
+
 def test_role_change_takes_effect_immediately(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:

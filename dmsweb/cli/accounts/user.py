@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from types import ModuleType
 from typing import Any
 
@@ -27,6 +28,7 @@ from dmsweb.client import answers
 from dmsweb.launch.processes.members import list_site_urls
 
 ADMIN = "admin"
+SITE_ANSWER_S = 3.0
 NAMES = {"MachineUser": "machine_user", "RoleLapse": "role_lapse"}
 
 user = create_command_group(
@@ -82,7 +84,7 @@ def _add_remote_user(session: Session, name: str, *, role: str, password: bool) 
 
 @cli_command("list", help="List the accounts.", group=user)
 def listing(session: Session) -> None:
-    accounts_listed = invoke_local_or_remote(session, "/dms/user/list", {})["Users"]
+    accounts_listed = _fetch_accounts(session)["Users"]
     items = [{NAMES.get(key, key.lower()): value for key, value in item.items()} for item in accounts_listed]
     rows = [
         [account["Name"], _format_role(account), "" if account["Active"] else "disabled", account["DID"]]
@@ -92,6 +94,14 @@ def listing(session: Session) -> None:
         {"items": items, "total": len(items)},
         lambda out: out.print_table(build_table(["name", "role", "", "did"], rows)),
     )
+
+
+def _fetch_accounts(session: Session) -> answers.UserListResponse:
+    """Ask a running site first, because loading its code here takes ten times as long."""
+    if not session.url and list_site_urls(session.home):
+        with suppress(Refusal):  # the verb also has to work if the site hangs, or the token is revoked
+            return session.call("/dms/user/list", {}, timeout_s=SITE_ANSWER_S)
+    return invoke_local_or_remote(session, "/dms/user/list", {})
 
 
 def _format_role(account: Mapping[str, Any]) -> str:
