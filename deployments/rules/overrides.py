@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
-from deployments.spec.ensemble.model import Ensemble
+if TYPE_CHECKING:
+    from deployments.spec.ensemble.model import Ensemble
 
 
 class Setting(StrEnum):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import builtins
 import os
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NoReturn, Self, TypedDict, Unpack, overload
 
@@ -267,11 +266,10 @@ class Client:
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
-        check_price = partial(submitter.check_price, own=own_machines, on=options.on)
         rerun = Rerun(resume, has_predecessors=bool(options.after)) if array_fields is None else None
         try:
             prepared = prepare_task(
-                self._session, task, inputs, disk=disk, check_price=check_price, rerun=rerun
+                self._session, task, inputs, disk=disk, submitter=submitter, options=options, rerun=rerun
             )
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
@@ -344,7 +342,7 @@ class Client:
                 f"{file} has a schedule, so it is not one job; deploy it with the command line"
             )
         submitter = Submitter(session, _refuse_price, price_accepted=accept_price)
-        submitter.check_price(text, own=own_machines, on=options.on)
+        submitter.check_ensemble(text, options)
         uploads.upload(session)
         return self._submit_job(submitter, options.build_request() | {"Ensemble": text})
 

@@ -1,18 +1,55 @@
-"""Reads the env files of `--env-file` and `--secret`."""
+"""Reads the variables of `--env`, and the env files of `--env-file` and `--secret`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.problems import ProblemReport
+from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.ensemble.text.source import decode_source, read_source_file
 from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
+from deployments.spec.translate.project.interpolation import chain_variables
 
 
 class EnvFileError(ValueError):
     """An env file cannot be read. The message begins with its path."""
+
+
+def resolve_env_options(
+    assignments: Sequence[str], files: Sequence[str], environ: Mapping[str, str]
+) -> list[str]:
+    """Return the `KEY=VALUE` entries of the options --env and --env-file. Raises ShorthandError.
+
+    A name alone takes its value from `environ`. --env comes before the files, and a later file before an earlier one.
+    """
+    from_files: dict[str, str] = {}
+    for file in files:
+        try:
+            variables, unset = read_env_file(Path(file), chain_variables(environ, from_files))
+        except EnvFileError as error:
+            raise ShorthandError(f"--env-file {error}") from None
+        if unset:
+            raise ShorthandError(f"--env-file {file}: {', '.join(sorted(unset))} is not set")
+        from_files |= variables
+    entries = {name: _escape_secret_references(value) for name, value in from_files.items()}
+    for text in assignments:
+        name, equals, value = text.partition("=")
+        if not equals and name not in environ:
+            raise ShorthandError(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
+        entries[name] = value if equals else _escape_secret_references(environ[name])
+    return [f"{name}={value}" for name, value in entries.items()]
+
+
+def _escape_secret_references(value: str) -> str:
+    """Return a file or environment value in which only a secret between `SECRET_DELIMITERS` is written as one."""
+    return (
+        value.replace("${secret:", "$${secret:")
+        .replace(SECRET_DELIMITERS[0], "${")
+        .replace(SECRET_DELIMITERS[1], "}")
+    )
 
 
 def read_env_file(

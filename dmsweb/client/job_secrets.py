@@ -12,7 +12,6 @@ from typing import Final
 
 from capabilities.rules.variables import drop_variables
 from deployments.spec.formats.compose_names import DOTENV
-from dmsweb.client.env_files import EnvFileError, read_env_file
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
@@ -43,6 +42,8 @@ def read_secret_values(names: Iterable[str], project: Path | str | None) -> dict
 
 
 def _read_dotenv_value(path: Path, name: str) -> str:
+    from dmsweb.client.env_files import EnvFileError, read_env_file  # most runs have no secret
+
     if not path.is_file():  # a folder of this name is a virtual environment
         return ""
     try:

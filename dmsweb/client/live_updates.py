@@ -38,6 +38,11 @@ class LiveSubscription:
         self._retries = 0
         self._recheck_at = 0.0
 
+    @property
+    def is_live(self) -> bool:
+        """Whether updates arrive, so that the caller need not poll."""
+        return self._socket is not None
+
     def wait_for_change(self, timeout_s: float) -> bool:
         """Return True as soon as the caller should read the object again, or False after the timeout."""
         if self._socket is None:

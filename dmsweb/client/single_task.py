@@ -7,22 +7,17 @@ import posixpath
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Final
 
+from deployments.spec.ensemble.choices import FREE, LIMIT, OFFER
 from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
-from deployments.spec.ensemble.model import FREE, LIMIT, OFFER
-from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
-from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
 from deployments.spec.ensemble.text.shorthand import (
     ShorthandError,
     parse_port_shorthand,
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
-from deployments.spec.translate.project.interpolation import chain_variables
-from dmsweb.client.env_files import EnvFileError, read_env_file
 from dmsweb.client.files.repository import RepositoryUpload
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import upload_or_fetch_folder
@@ -210,40 +205,6 @@ def validate_results_option(path: str) -> None:
         raise ShorthandError(f"--results {path}: separate the folders with /")
 
 
-def resolve_env_options(
-    assignments: Sequence[str], files: Sequence[str], environ: Mapping[str, str]
-) -> list[str]:
-    """Return the `KEY=VALUE` entries of the options --env and --env-file. Raises ShorthandError.
-
-    A name alone takes its value from `environ`. --env comes before the files, and a later file before an earlier one.
-    """
-    from_files: dict[str, str] = {}
-    for file in files:
-        try:
-            variables, unset = read_env_file(Path(file), chain_variables(environ, from_files))
-        except EnvFileError as error:
-            raise ShorthandError(f"--env-file {error}") from None
-        if unset:
-            raise ShorthandError(f"--env-file {file}: {', '.join(sorted(unset))} is not set")
-        from_files |= variables
-    entries = {name: _escape_secret_references(value) for name, value in from_files.items()}
-    for text in assignments:
-        name, equals, value = text.partition("=")
-        if not equals and name not in environ:
-            raise ShorthandError(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
-        entries[name] = value if equals else _escape_secret_references(environ[name])
-    return [f"{name}={value}" for name, value in entries.items()]
-
-
-def _escape_secret_references(value: str) -> str:
-    """Return a file or environment value in which only a secret between `SECRET_DELIMITERS` is written as one."""
-    return (
-        value.replace("${secret:", "$${secret:")
-        .replace(SECRET_DELIMITERS[0], "${")
-        .replace(SECRET_DELIMITERS[1], "}")
-    )
-
-
 def parse_port_option(text: str) -> dict[str, object]:
     """Return the port of the option --port. Raises ShorthandError."""
     try:
@@ -280,11 +241,9 @@ def escape_placeholders(text: str) -> str:
     return text.replace("${", "$${").replace("$${secret:", "${secret:")
 
 
-def render_valid_ensemble(task: SingleTask) -> str:
-    """Return the text of the task's ensemble. Raises ShorthandError or Refusal, without asking a site."""
-    text = dump_escaped_ensemble(task.build_ensemble())
-    parse_ensemble(text).require_ensemble()
-    return text
+def render_ensemble(task: SingleTask) -> str:
+    """Return the text of the task's ensemble. Raises ShorthandError."""
+    return dump_escaped_ensemble(task.build_ensemble())
 
 
 def upload_task_folder(
@@ -292,5 +251,4 @@ def upload_task_folder(
 ) -> str:
     """Upload the task's folder, and return the ensemble that runs in it. Without `disk`, the folder decides that."""
     digest, size = upload_or_fetch_folder(session, upload)
-    task = replace(task, folder=digest, disk=disk or f"{size + EXTRA_DISK_BYTES}B")
-    return dump_escaped_ensemble(task.build_ensemble())
+    return render_ensemble(replace(task, folder=digest, disk=disk or f"{size + EXTRA_DISK_BYTES}B"))

@@ -67,18 +67,23 @@ class Submitter:
     confirm_price: Callable[[str], None]
     price_accepted: bool = False
 
-    def check_price(self, ensemble: str | dict[str, Any], *, own: bool = False, on: str = "") -> None:
-        """Ask about the price before files are uploaded."""
-        if self.price_accepted:
-            return
-        request = {"Ensemble": ensemble, **build_machines_field(own=own), **build_on_field(on)}
-        reason = None
-        # Some tokens may only deploy.
-        with suppress_missing_or_forbidden():
-            reason = self.session.call(PRICE, request).get("Ask")
-        if reason:
-            self.confirm_price(reason)
-            self.price_accepted = True
+    def check_ensemble(self, ensemble: str, options: DeploymentOptions) -> None:
+        """Refuse an invalid ensemble, and ask about the price, before files are uploaded."""
+        request = {
+            "Ensemble": ensemble,
+            **build_machines_field(own=options.own_machines),
+            **build_on_field(options.on),
+        }
+        if not self.price_accepted:
+            with suppress_missing_or_forbidden():  # some tokens may only deploy
+                if reason := self.session.call(PRICE, request).get("Ask"):
+                    self.confirm_price(reason)
+                    self.price_accepted = True
+                return
+        # The site has not seen it. Loading the parser here takes longer than that request.
+        from deployments.spec.ensemble.parse import parse_ensemble
+
+        parse_ensemble(ensemble).require_ensemble()
 
     def call(self, path: str, request: Mapping[str, object]) -> Any:
         """Invoke a behavior that deploys something. If the site refuses the price, ask and invoke it again."""

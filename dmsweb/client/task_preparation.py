@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -18,9 +18,10 @@ from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
     SingleTask,
-    render_valid_ensemble,
+    render_ensemble,
     upload_task_folder,
 )
+from dmsweb.client.submission import DeploymentOptions, Submitter
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +85,8 @@ def prepare_task(
     inputs: TaskInputs,
     *,
     disk: str,
-    check_price: Callable[[str], object],
+    submitter: Submitter,
+    options: DeploymentOptions,
     rerun: Rerun | None,
 ) -> PreparedTask:
     """Send a task's inputs to the site. All that can be refused comes before the upload, also its price.
@@ -98,7 +100,7 @@ def prepare_task(
     if script:
         require_current_site(session)
         task = script.complete_task(task)
-    render_valid_ensemble(task)
+    task.build_ensemble()  # it refuses unreadable options before the folder is read
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
     if rerun and has_results and (script or is_name_chosen):
         identity = RunIdentity.derive(
@@ -115,17 +117,17 @@ def prepare_task(
             hint = "leave out --after to continue it, or add --no-resume to start over"
             raise Refusal("job_unfinished", detail, status=409, hint=hint)
     if inputs.folder is not None:
-        options = task.build_upload_options(inputs.include)
+        selection = task.build_upload_options(inputs.include)
         upload = prepare_upload(
-            session, inputs.folder, script.complete_upload_options(options) if script else options
+            session, inputs.folder, script.complete_upload_options(selection) if script else selection
         )
     if script and isinstance(upload, SelectedUpload):
         task = replace(task, metadata={**task.metadata, **script.describe_commit(upload)})
     if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
         task = replace(task, uses_free_disk=True)
+    submitter.check_ensemble(render_ensemble(task), options)
     task = add_secrets(session, task, inputs.secret_values)
-    ensemble = render_valid_ensemble(task)
-    check_price(ensemble)
-    if upload is not None:
-        ensemble = upload_task_folder(session, task, upload, disk=disk)
+    ensemble = (
+        render_ensemble(task) if upload is None else upload_task_folder(session, task, upload, disk=disk)
+    )
     return PreparedTask(ensemble, script, upload if isinstance(upload, SelectedUpload) else None, previous)

@@ -49,8 +49,8 @@ class PriceResponse(Message):
 def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
     """Say whether an ensemble costs more than the amount above which you want to be asked."""
     machines = Machines.from_request(request.machines, call.source)
-    # Clients ask before they upload, so a wrong name is refused early, also without a limit.
-    ensemble = parse_submitted_file(request.ensemble, on=request.on) if request.on else request.ensemble
+    # Clients ask before they upload, so a wrong value or name is refused early, also without a limit.
+    ensemble = parse_submitted_file(request.ensemble, on=request.on)
     confirmation = check_ensemble_price(call.invoker, call.node, ensemble, machines=machines)
     return PriceResponse(
         limit=confirmation.limit.document() if confirmation.limit else {},

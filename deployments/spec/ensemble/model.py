@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Self, TypeVar
 
 from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.choices import FREE, LIMIT, OFFER, IfMissed, IfRunning
 from deployments.spec.ensemble.fields import field_types, resources, root_fields
 from deployments.spec.ensemble.fields.allocations import (
     COMPLETED,
@@ -36,15 +37,13 @@ from deployments.spec.ensemble.fields.healthcheck import (
 from deployments.spec.ensemble.fields.lifetime import (
     IDLE_TIME,
     SLEEP_AFTER,
-    IfMissed,
-    IfRunning,
     RestartSpec,
     Timing,
 )
 from deployments.spec.ensemble.fields.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
 from deployments.spec.ensemble.fields.reader import FieldReader
 from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
-from deployments.spec.ensemble.fields.resources import FREE, LIMIT, OFFER, ResourceSpec
+from deployments.spec.ensemble.fields.resources import ResourceSpec
 from deployments.spec.ensemble.fields.root_fields import ContractSpec, EdgeSpec, SupervisorSpec
 from deployments.spec.ensemble.fields.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.spec.ensemble.fields.volumes import VolumeSpec

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any
 
 import click
 
@@ -12,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
-from dmsweb.client.submission import Submitter
+from dmsweb.client.submission import DeploymentOptions, Submitter
 from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 accept_price_option = click.option(
@@ -44,15 +43,13 @@ def _print_price_limit(out: Output, limit: dict[str, str]) -> None:
         out.print_line("you are never asked about the price")
 
 
-def confirm_price(
-    session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False, on: str = ""
-) -> bool:
+def confirm_price(session: Session, ensemble: str, *, yes: bool, own: bool = False, on: str = "") -> bool:
     """Ask about the price before files are uploaded. Return whether the person agrees; raise Refusal if not.
 
     `call_with_price_confirmation` asks whoever was not asked here.
     """
     submitter = create_submitter(session, yes=yes)
-    submitter.check_price(ensemble, own=own, on=on)
+    submitter.check_ensemble(ensemble, DeploymentOptions(own_machines=own, on=on))
     return submitter.price_accepted
 
 

@@ -22,6 +22,7 @@ EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_TIMED_OUT = 3
 EXIT_UNKNOWN = 4
+EXIT_DMS_ERROR = 125  # of `run` and `exec`: dms has failed, not the command
 NOTHING = "(none)"
 
 # Names and messages may come from other sites and must not control the terminal.

@@ -28,7 +28,8 @@ from dmsweb.cli.deployment.source import (
     source_options,
 )
 from dmsweb.cli.deployment.waiting import wait_and_report_outcome
-from dmsweb.cli.run.schedule import submit_schedule, timing_options
+from dmsweb.cli.run.schedule import submit_schedule
+from dmsweb.cli.run.timing_options import timing_options
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.submission import DeploymentOptions
 

@@ -19,12 +19,12 @@ from dmsweb.cli.common.command_line import (
     get_split_arguments,
     invoke_command,
 )
+from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_and_services
 from dmsweb.cli.deployment.services import resolve_replica_names
 
 EXEC: Final = "/dms/node/allocation/exec"
-EXIT_DMS_ERROR = 125
 
 
 class ExecCommand(PassthroughCommand):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import select
 import stat
@@ -10,7 +9,6 @@ import threading
 from typing import TYPE_CHECKING
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.deployment.execute import EXEC
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
@@ -71,6 +69,9 @@ class StdinFeeder:
         self._finished.set()
 
     def _feed(self) -> None:
+        import asyncio
+
+        from dmsweb.cli.deployment.execute import EXEC
         from dmsweb.cli.deployment.terminal import InputOnlyExecClient
         from dmsweb.client.transport import Transport
 

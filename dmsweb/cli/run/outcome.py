@@ -6,14 +6,13 @@ from capabilities.rules.product import DMS
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
-from dmsweb.cli.common.output import format_reason_line
+from dmsweb.cli.common.output import EXIT_DMS_ERROR, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.deployment.show import print_placement_warnings
 from dmsweb.client import answers
 from dmsweb.client.follower import DeploymentSummary
 
-EXIT_DMS_ERROR = 125  # dms failed, not the command; `exec` uses the same code
 BY_SIGNAL = 128
 
 

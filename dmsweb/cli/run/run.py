@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,35 +14,28 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.text.command import ShellOperatorError, split_plain_command
-from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
+from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.accounts.consent import own_machines_option
 from dmsweb.cli.accounts.price import (
     accept_price_option,
     call_with_price_confirmation,
-    confirm_price,
     create_submitter,
 )
-from dmsweb.cli.array.follower import follow_new_array, print_submitted_array, submit_array_request
 from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import FiniteNumber, Seconds, deadline_option, queue_option
+from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.project import fetch_display_name
-from dmsweb.cli.deployment.show import print_inherited_publications
 from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
-from dmsweb.cli.files.stdin import StdinFeeder, has_input, is_input_ready
+from dmsweb.cli.files.stdin import has_input, is_input_ready
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
-from dmsweb.cli.run.outcome import EXIT_DMS_ERROR
-from dmsweb.cli.run.schedule import submit_schedule, timing_options
 from dmsweb.cli.run.script_options import script_options
-from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
+from dmsweb.cli.run.timing_options import timing_options
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.job_secrets import add_secrets
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
@@ -49,9 +43,8 @@ from dmsweb.client.single_task import (
     DISK,
     RAM,
     SingleTask,
-    dump_escaped_ensemble,
     escape_placeholders,
-    resolve_env_options,
+    render_ensemble,
 )
 from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, prepare_task
@@ -308,6 +301,7 @@ def run(
     **options: Any,
 ) -> None:
     """Deploy a task, print its output and exit with its exit code."""
+    began_at = time.time()
     _validate_option_placement(service, executor)
     words += tuple(get_split_arguments(click.get_current_context()).command)
     if times and (remove or tty or timeout is not None):
@@ -351,7 +345,7 @@ def run(
             tty=tty,
             has_upload=folder is not None,
             ram=memory or ram,
-            environment=resolve_env_options(environment, env_files, os.environ),
+            environment=_resolve_variables(environment, env_files),
             results=[mapping.path for mapping in result_mappings],
             disk=disk or DISK,
             **options,
@@ -359,19 +353,19 @@ def run(
         if script and not results and replace(task, has_upload=True).keeps_changes:
             result_mappings = [ResultMapping.for_project(script.folder)]
         inputs = TaskInputs.collect(script, folder, include, secrets)
-        downloader = (
-            ResultsDownloader(session, result_mappings) if result_mappings and not (detach or array) else None
-        )
-        payload = DeploymentOptions(
+        for mapping in () if detach or array else result_mappings:
+            mapping.resolve_destination()  # a link in the way is refused before the job runs for days
+        placement = DeploymentOptions(
             on=on, own_machines=own_machines, after=after, queue=queue, deadline_s=deadline
-        ).build_request()
+        )
+        payload = placement.build_request()
         if service:
             from dmsweb.cli.run.one_off import (  # they load the compose reader
                 schedule_one_off,
                 submit_one_off,
             )
 
-            prepared = PreparedTask(dump_escaped_ensemble(task.build_ensemble()))
+            prepared = PreparedTask(render_ensemble(task))
             task = add_secrets(session, task, inputs.secret_values)
             payload |= _build_one_off_fields(task) | {"Service": service, "NoDependencies": no_deps}
             if times:
@@ -379,15 +373,20 @@ def run(
                 return
             key = submit_one_off(session, payload, deployment, files, include=include, yes=yes)["EnsembleID"]
         else:
-
-            def check_price(ensemble: str) -> None:
-                nonlocal yes
-                yes = confirm_price(session, ensemble, yes=yes, own=own_machines, on=on)
-
+            submitter = create_submitter(session, yes=yes)
             rerun = None if array is not None or times else Rerun(not no_resume, has_predecessors=bool(after))
-            prepared = prepare_task(session, task, inputs, disk=disk, check_price=check_price, rerun=rerun)
+            prepared = prepare_task(
+                session, task, inputs, disk=disk, submitter=submitter, options=placement, rerun=rerun
+            )
+            yes = submitter.price_accepted
             payload |= {"Ensemble": prepared.ensemble}
             if array is not None:
+                from dmsweb.cli.array.follower import (
+                    follow_new_array,
+                    print_submitted_array,
+                    submit_array_request,
+                )
+
                 submitted_array = submit_array_request(session, payload, array, yes=yes)
                 if detach:
                     print_submitted_array(session, submitted_array)
@@ -396,38 +395,20 @@ def run(
                     follow_new_array(session, submitted_array, array, timeout_s=timeout, remove=remove)
                 )
             if times:
+                from dmsweb.cli.run.schedule import submit_schedule
+
                 submit_schedule(session, payload | times, yes=yes)
                 return
             key = _submit_job(session, prepared, payload, yes=yes)
-        if script and any(mapping.is_implied for mapping in result_mappings):
-            record_project(session.home, session.output, key, script.folder)
+        # The rest of the program loads while the site starts the job.
+        from dmsweb.cli.run.submitted_job import SubmittedJob
+
+        job = SubmittedJob(session, key, task, prepared, result_mappings, began_at)
+        job.record_project()
         if detach:
-            document = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
-            session.show(document, key)
-            if not session.json:
-                advice = f"{DMS} logs -f {key[:8]} follows it"
-                if result_mappings and not options["sleep_after"]:
-                    advice = format_attach_command(key, result_mappings)
-                session.output.log(f"{fetch_display_name(session, key)} is submitted; {advice}")
+            job.print_id()
             return
-        feeder = StdinFeeder(session, key) if feeds_stdin else None
-        # A job with results or a GPU may be days of work, which a closed terminal must not end.
-        has_gpus = session.deployment(key)["needed"].get("gpus") if service else parse_gpus(task.gpus)
-        stop_policy = StopPolicy.NOT_HANGUP if result_mappings or has_gpus else StopPolicy.ALL
-        watcher = RunWatcher(
-            session,
-            key,
-            timeout,
-            feeder,
-            downloader,
-            tty=tty,
-            stop_policy=stop_policy,
-            logs_start=bool(script),
-            past_attempts=prepared.previous.attempts if prepared.previous else None,
-        )
-        code = watcher.follow_until_exit(remove)
-        for hint in prepared.explain_failure(watcher.failure_output) if watcher.failure_output else ():
-            session.output.log(f"hint: {hint}")
+        code = job.follow(timeout, remove=remove, is_one_off=bool(service))
     except (ShorthandError, InvalidArgument) as error:
         raise click.UsageError(str(error)) from None
     except Refusal as refusal:
@@ -444,8 +425,18 @@ def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any
         prepared.previous.continue_with(create_submitter(session, yes=yes), payload)
         return prepared.previous.id
     accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
+    from dmsweb.cli.deployment.show import print_inherited_publications
+
     print_inherited_publications(session, accepted)
     return accepted["EnsembleID"]
+
+
+def _resolve_variables(assignments: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
+    if not (assignments or files):
+        return []
+    from dmsweb.client.env_files import resolve_env_options  # it loads the YAML reader
+
+    return resolve_env_options(assignments, files, os.environ)
 
 
 def _validate_option_placement(service: str, executor: str) -> None:

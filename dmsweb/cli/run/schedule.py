@@ -1,15 +1,12 @@
-"""`schedules`, and the options with which `run` and `deploy` make one."""
+"""`schedules`, and the submission of a new one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import wraps
-from typing import Any
+from collections.abc import Mapping
 
 import click
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.model import IfMissed, IfRunning
 from dmsweb.cli.accounts.price import call_with_price_confirmation
 from dmsweb.cli.change.differences import format_difference_lines, has_changes
 from dmsweb.cli.common.behavior_commands import call_and_print
@@ -21,6 +18,7 @@ from dmsweb.cli.run.schedule_lines import (
     format_next_run,
     format_schedule_time,
 )
+from dmsweb.cli.run.timing_options import timing_options
 from dmsweb.client import answers
 from node.pages.rules.formats import format_time_span
 from node.pages.rules.states import get_state_label
@@ -29,50 +27,6 @@ schedule = create_command_group(
     "schedules", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
 )
 schedule_argument = click.argument("name")
-
-
-def timing_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of a schedule to a verb, which gets the given ones as `times`, the members of a request."""
-
-    @wraps(command)
-    def wrapper(session: Session, **values: Any) -> Any:
-        line, every = values.pop("cron"), values.pop("every")
-        if line and every:
-            raise click.UsageError("give either --schedule or --every")
-        times = {
-            "When": f"every {every}" if every else line,
-            "TimeZone": values.pop("time_zone"),
-            "IfRunning": values.pop("if_running"),
-            "IfMissed": values.pop("if_missed"),
-        }
-        return command(session, times={name: value for name, value in times.items() if value}, **values)
-
-    for option in (
-        click.option(
-            "--if-missed",
-            type=click.Choice(list(map(str, IfMissed))),
-            help="Which missed runs a schedule starts after the site was down; default: once.",
-        ),
-        click.option(
-            "--if-running",
-            type=click.Choice(list(map(str, IfRunning))),
-            help="How to handle a run that is due while the previous run is still active; default: skip.",
-        ),
-        click.option(
-            "--time-zone",
-            metavar="ZONE",
-            help="The time zone of --schedule, such as Europe/Berlin; default: UTC.",
-        ),
-        click.option("--every", metavar="SPAN", help="Run it at this interval, such as 10m or 1h."),
-        click.option(
-            "--schedule",
-            "cron",
-            metavar="CRON",
-            help="Run it at the times of a cron line, such as '0 3 * * *'.",
-        ),
-    ):
-        wrapper = option(wrapper)
-    return wrapper
 
 
 def submit_schedule(session: Session, payload: Mapping[str, object], *, yes: bool) -> None:

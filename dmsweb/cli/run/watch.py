@@ -17,14 +17,13 @@ from typing import NoReturn
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import FAILED, RUNNING, TERMINAL
-from dmsweb.cli.common.output import EXIT_TIMED_OUT
+from dmsweb.cli.common.output import EXIT_DMS_ERROR, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
 from dmsweb.cli.run.command_output import STREAMS, CommandOutput, discard_writes
 from dmsweb.cli.run.outcome import (
     BY_SIGNAL,
-    EXIT_DMS_ERROR,
     derive_exit_code,
     explain_failure,
     explain_stop,

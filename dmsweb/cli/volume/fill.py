@@ -66,7 +66,8 @@ def fill(
     """Deploy the task, print its log, and exit with its exit code."""
     from deployments.storage.volume import download  # they load the model of ensembles
     from dmsweb.cli.run.watch import RunWatcher
-    from dmsweb.client.single_task import dump_escaped_ensemble, resolve_env_options
+    from dmsweb.client.env_files import resolve_env_options
+    from dmsweb.client.single_task import dump_escaped_ensemble
 
     if not source.lower().startswith(download.SOURCE_SCHEMES):
         raise click.UsageError(

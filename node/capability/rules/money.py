@@ -6,10 +6,12 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, ROUND_HALF_UP, Context, Decimal, InvalidOperation
-from typing import Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 from capabilities.rules.units import GIB
-from node.machine.rules.resources import Resources
+
+if TYPE_CHECKING:
+    from node.machine.rules.resources import Resources
 
 FREE: Final = "free"
 # The refusal of a deployment that costs more than its owner wants to pay without being asked.

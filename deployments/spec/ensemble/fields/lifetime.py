@@ -10,6 +10,7 @@ from typing import ClassVar, Final, Self, TypeVar
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.choices import IfMissed, IfRunning
 from deployments.spec.ensemble.fields import field_types
 from deployments.spec.ensemble.fields.reader import FieldReader
 from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
@@ -97,22 +98,6 @@ class RestartSpec(Spec):
     def backoff_max_s(self) -> float:
         """The longest pause."""
         return self.backoff_max_ns / 1e9
-
-
-class IfRunning(StrEnum):
-    """The fate of a scheduled run while the last one has not ended."""
-
-    SKIP = "skip"
-    QUEUE = "queue"
-    REPLACE = "replace"
-
-
-class IfMissed(StrEnum):
-    """The runs that a schedule makes up for after the site was down."""
-
-    ONCE = "once"
-    SKIP = "skip"
-    ALL = "all"
 
 
 def _make_parsed_text_type(parse: Callable[[str], object]) -> FieldType[str]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import abc
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any
 
 from capabilities.rules import units
 from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.choices import FREE, LIMIT, OFFER
 from deployments.spec.ensemble.fields import field_types
 from deployments.spec.ensemble.fields.reader import FieldReader, MapShape, ParseContext, open_field_reader
 from deployments.spec.ensemble.fields.records import Spec, declare_field
@@ -17,10 +18,6 @@ from deployments.spec.ensemble.text.gpu_shorthand import EXAMPLES, parse_gpus
 from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 
-LIMIT: Final = "limit"
-OFFER: Final = "offer"
-# A limit for the disk only: the space that is free, within the quotas and the reserve of the machine's owner.
-FREE: Final = "free"
 _SIZE = schema_fragments.build_amount_schema("the amount to reserve, such as 1, 512MiB or 2GB", "GiB")
 _CLOCK = schema_fragments.build_amount_schema("such as 2.4GHz", "GHz")
 _LIMIT: schema_fragments.Schema = {

@@ -29,7 +29,7 @@ Result = TypeVar("Result")
 
 
 class ResultsDownloader:
-    """The results of one run. It is made before the wait for that run.
+    """The results of one run. It is made before the wait for that run, or is told when that `began_at`.
 
     A file that somebody changes or adds at their places meanwhile is work in progress, so it stays.
     With `from_copy`, the files come from the copy that the site serves while the job's machine is off.
@@ -42,6 +42,7 @@ class ResultsDownloader:
         problem_prefix: str = "",
         *,
         from_copy: bool = False,
+        began_at: float | None = None,
     ) -> None:
         self.mappings = mappings
         self.problems: list[str] = []
@@ -51,7 +52,7 @@ class ResultsDownloader:
         self.has_misplaced_results = False
         self._session, self._problem_prefix = session, problem_prefix
         self._query = {"copy": "true"} if from_copy else {}
-        self._began_at = time.time()
+        self._began_at = began_at or time.time()
         self._deadline: float | None = None
         # The absolute paths that have arrived, by allocation and version.
         self._arrived: defaultdict[tuple[str, str], list[str]] = defaultdict(list)

@@ -15,7 +15,7 @@ from deployments.models import Deployment
 from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
 from deployments.spec.ensemble.parse import parse_ensemble
-from dmsweb.client.single_task import DISK, SingleTask, render_valid_ensemble
+from dmsweb.client.single_task import DISK, SingleTask, render_ensemble
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.support.web.deployment_form import NEW, get_main_allocation, make_form_data
@@ -53,7 +53,7 @@ def test_job_with_a_gpu_is_the_training_of_the_readme(people: Any) -> None:
         gpus="1",
         results=["out"],
     )
-    from_run = render_valid_ensemble(task)
+    from_run = render_ensemble(task)
     form_job, run_job = (parse_ensemble(text).require_ensemble() for text in (from_form, from_run))
     assert form_job.allocations == run_job.allocations
 

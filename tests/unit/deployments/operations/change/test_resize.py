@@ -12,7 +12,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation
 from deployments.services.stop import stop_overdue_deployments
 from deployments.spec.ensemble.parse import parse_ensemble
-from dmsweb.client.single_task import SingleTask, render_valid_ensemble
+from dmsweb.client.single_task import SingleTask, render_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_shop_ensemble
 
@@ -25,7 +25,7 @@ def start_job(scene: Scene, ram: str | None = None) -> Allocation:
     task = SingleTask(
         executor="docker", image="train", command=["go"], cpu=None, ram=ram, disk="1", uses_free_disk=True
     )
-    scene.key = scene.ask("new", Ensemble=render_valid_ensemble(task), MaxRuntimeSeconds=43_200)["EnsembleID"]
+    scene.key = scene.ask("new", Ensemble=render_ensemble(task), MaxRuntimeSeconds=43_200)["EnsembleID"]
     deployment_advance(scene.key)
     factories.started(job := scene.row.allocations.get())
     deployment_advance(scene.key)

@@ -14,7 +14,7 @@ from deployments.selectors import deployment_get
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.parts import extract_ensemble_part
 from dmsweb.accounts.models import User
-from dmsweb.client.single_task import SingleTask, render_valid_ensemble
+from dmsweb.client.single_task import SingleTask, render_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene
 
@@ -24,7 +24,7 @@ METADATA = {"run_folder": "/lab", "run_command": "first"}
 
 def render_job(image: str, *, cpu: float = 0.25, command: str = "go", **fields: Any) -> str:
     fields = {"name": "train", "results": ["out"], "metadata": METADATA} | fields
-    return render_valid_ensemble(
+    return render_ensemble(
         SingleTask(
             executor="docker", image=image, command=[command], cpu=cpu, ram="64MiB", disk="1", **fields
         )

@@ -19,8 +19,9 @@ from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import extract_template_values, render_template
 from deployments.spec.translate.compose import translate_compose
+from dmsweb.client.env_files import resolve_env_options
 from dmsweb.client.files.compose import FILES_MAX, make_folder_lister, translate_compose_files
-from dmsweb.client.single_task import SingleTask, dump_escaped_ensemble, resolve_env_options
+from dmsweb.client.single_task import SingleTask, dump_escaped_ensemble
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 
