@@ -324,6 +324,35 @@ def build_wheel(folder, *_):
     assert machine.finish(request)[0].versions == {"beta": "1.0"}
 
 
+EDITABLE_BACKEND = """
+import os, shutil
+def build_editable(folder, *_):
+    open("/work/lab.egg-info/built", "w").close()
+    if os.path.exists("compiles"):
+        open("extension.so", "w").close()
+    return os.path.basename(shutil.copy("lab-1-py3-none-any.whl", folder))
+"""
+
+
+@pytest.mark.parametrize(
+    ("files", "installed", "builds"),
+    [({}, "lab.pth", "101"), ({"compiles": ""}, "lab.pth", "111"), ({}, "copied.py", "111")],
+    ids=["points to its sources", "writes into the project", "copies its sources"],
+)
+def test_editable_project_is_built_again_only_if_it_must(machine: Machine, files, installed, builds) -> None:
+    backend = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
+    files = {"backend.py": EDITABLE_BACKEND, "lab.egg-info/PKG-INFO": "", **files}
+    script = "command -v lab-tool >/dev/null && ls lab.egg-info | grep -c built; true"
+    outputs = []
+    for comment in ("", "", "# changed"):
+        pyproject = f'[project]\nname = "lab"\nversion = "1"\n{backend}\n{comment}'
+        request = machine.build_request({"pyproject.toml": pyproject, **files}, "sh", "-c", script)
+        write_wheel(request.mounts[0].source, "lab", "1", files={installed: ""}, command="lab-tool")
+        outputs.append(machine.finish(request)[1])
+
+    assert "".join(outputs) == builds
+
+
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:
     pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
     for word in ("old", "new"):

@@ -14,6 +14,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.streams.log import excerpts, files
 
 EXIT_CHECK_S = 0.2
+PAUSE_MIN_S = 0.005
 PORTION_BYTES = 1 << 20
 
 
@@ -113,10 +114,12 @@ def read_shim_logs(
 def _follow(
     tails: list[LogTail], query: LogQuery, ended: Callable[[], bool], stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
-    checked_at, has_ended = 0.0, False
+    checked_at, has_ended, began_at = 0.0, False, time.monotonic()
     while not stopped():
         now = time.monotonic()
-        if now - checked_at >= EXIT_CHECK_S:
+        # A person waits for the first line and the end of a short job, so it is watched more closely.
+        pause_s = min(PAUSE_MIN_S + (now - began_at) / 100, NUMBERS.log_follow_pause_s)
+        if now - checked_at >= min(4 * pause_s, EXIT_CHECK_S):
             has_ended, checked_at = ended(), now
         pieces = [piece for tail in tails for piece in tail.read_new_pieces()]
         if len(tails) > 1:
@@ -127,4 +130,4 @@ def _follow(
             continue  # there may be more already
         if has_ended or (query.until_ns and time.time_ns() > query.until_ns):
             return
-        time.sleep(NUMBERS.log_follow_pause_s)
+        time.sleep(pause_s)

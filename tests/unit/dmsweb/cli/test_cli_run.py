@@ -15,12 +15,12 @@ from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run
+from dmsweb.client.env_files import resolve_env_options
 from dmsweb.client.single_task import (
     SingleTask,
     dump_escaped_ensemble,
     parse_port_option,
     parse_volume_option,
-    resolve_env_options,
 )
 
 

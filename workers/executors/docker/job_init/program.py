@@ -149,5 +149,6 @@ def touch_marker(marker: str) -> bool:
     return True
 
 
-if __name__ == "__main__":
+def main() -> None:
+    """Run the job that the arguments name, and exit with its code."""
     os._exit(run_job(sys.argv[1], int(sys.argv[2]), sys.argv[3:]))

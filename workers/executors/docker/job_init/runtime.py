@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import encodings
 import logging
+import py_compile
 import subprocess
 import sys
 from pathlib import Path, PurePath
@@ -46,8 +47,9 @@ def install_runtime(folder: Path) -> bool:
 def _list_runtime_files() -> dict[str, Path]:
     """Return the files of this machine by their paths in the runtime."""
     python = find_python_interpreter()
-    files = {INTERPRETER: python, PROGRAM: Path(program.__file__)}
-    files[f"modules/{stopping.__name__.replace('.', '/')}.py"] = Path(stopping.__file__)
+    files = {INTERPRETER: python}
+    for module in (program, stopping):
+        files[f"modules/{module.__name__.replace('.', '/')}.py"] = Path(str(module.__file__))
     for library in list_shared_libraries([python]):
         files[LOADER if library.name.startswith(LOADER_PREFIXES) else f"lib/{library.name}"] = library
     return files | {
@@ -56,10 +58,15 @@ def _list_runtime_files() -> dict[str, Path]:
 
 
 def _complete_runtime(folder: Path) -> None:
-    """Replace the interpreter's search for its standard library, and try the program."""
-    search_path = folder / f"{INTERPRETER}._pth"
-    search_path.write_text("../modules\n")
-    search_path.chmod(0o644)
+    """Compile the modules, replace the interpreter's search for its standard library, and try the program."""
+    for source in list(folder.rglob("*.py")):  # each start would take twice as long with the sources
+        py_compile.compile(str(source), f"{source}c", dfile=source.name, doraise=True)
+        source.with_suffix(".pyc").chmod(0o644)
+        source.unlink()
+    texts = {f"{INTERPRETER}._pth": "../modules\n", PROGRAM: f"from {program.__name__} import main\nmain()\n"}
+    for name, text in texts.items():
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o644)
     command = [*build_command_line(folder, folder / PROGRAM, 0), sys.executable, "--version"]
     subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, timeout=NUMBERS.docker_timeout_s, check=True

@@ -27,7 +27,7 @@ from workers.executors.order import ExecutionRequest
 
 TRIES: Final = 3
 # Reading the report costs microseconds, and asking the engine milliseconds.
-POLL_S, POLLS_PER_INSPECTION = 0.02, 15
+POLL_S, POLLS_PER_INSPECTION = 0.005, 60
 REPORT_MAX_BYTES: Final = 256 << 10
 FILLING_BYTES: Final = 64 << 20
 OUTPUT_LINES: Final = 200

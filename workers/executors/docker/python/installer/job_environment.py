@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -14,16 +12,12 @@ from workers.executors.docker.python.installer.protocol import (
     JOB_ENVIRONMENT,
     JOB_FOLDER,
     UV,
-    Failure,
-    InstallError,
 )
 from workers.executors.docker.python.installer.shared_environment import get_site_packages
-from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
+from workers.executors.docker.python.installer.uv import Uv
 
 PYTHON: Final = JOB_ENVIRONMENT / "bin" / "python"
 PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
-# This would stand at the top of each log, so the frames of the build backend are left out.
-_TRACEBACK: Final = re.compile(r"^( *)Traceback \(most recent call last\):\n(\1 .*\n)*", re.MULTILINE)
 
 
 def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
@@ -56,31 +50,6 @@ def _adopt_program(program: Path, shared: Path) -> None:
 def _write_program(name: str, content: bytes) -> None:
     (PYTHON.parent / name).write_bytes(content)
     (PYTHON.parent / name).chmod(0o755)
-
-
-def install_local_packages(uv: Uv, requirements: Sequence[str]) -> None:
-    """Build and install packages from the project's files. The cached build backend comes first, and needs no index."""
-    arguments = ("--requirements", write_requirements("local", requirements))
-    variables = {
-        **VERSION_VARIABLES,
-        "UV_LINK_MODE": "copy",
-        **os.environ,
-    }  # the cache is another file system
-    try:
-        uv.install(JOB_ENVIRONMENT, "--offline", *arguments, variables=variables)
-    except InstallError:
-        uv.install(JOB_ENVIRONMENT, *arguments, variables=variables)
-
-
-def try_install_project(uv: Uv) -> str:
-    """Install the project itself, and return uv's message if it is no valid package. Its modules are found anyway."""
-    try:
-        install_local_packages(uv, ["-e ."])
-    except InstallError as error:
-        if error.failure is not Failure.REFUSED:
-            raise
-        return _TRACEBACK.sub("", str(error)).partition("\nhint:")[0].strip()
-    return ""
 
 
 def create_bytecode_folder(cache: Path, shared: Path) -> Path:

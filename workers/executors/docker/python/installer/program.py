@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from deployments.spec.python.pins import Pins
-from workers.executors.docker.python.installer import job_environment
+from workers.executors.docker.python.installer import job_environment, local_packages
 from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import (
@@ -86,8 +86,8 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
     reporter.begin_step(Step.BUILDING)
     job_environment.create_job_environment(uv, shared.folder, project.folder)
     if local_requirements := resolution.list_local():
-        job_environment.install_local_packages(uv, local_requirements)
-    if project.is_installable and (message := job_environment.try_install_project(uv)):
+        local_packages.install_local_packages(uv, local_requirements, shared.folder)
+    if project.is_installable and (message := local_packages.try_install_project(uv, shared.folder)):
         print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
     bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import hashlib
 import json
@@ -100,7 +99,7 @@ class SharedEnvironment:
             install_lock_file(self._project, uv, self.folder)
         versions = self._list_versions()
         self._replace_opencv(uv, versions)
-        _sync_file_system(self.folder)
+        sync_file_system(self.folder)
         _write_durably(self.folder / VERSIONS, json.dumps(versions))
         begun.unlink()
 
@@ -132,7 +131,10 @@ def _write_durably(path: Path, text: str) -> None:
     staged.replace(path)
 
 
-def _sync_file_system(folder: Path) -> None:
+def sync_file_system(folder: Path) -> None:
+    """Write all that the folder's file system has in memory to its disk."""
+    import ctypes  # a job whose packages are cached needs no time for this
+
     descriptor = os.open(folder, os.O_RDONLY)
     ctypes.CDLL(None).syncfs(descriptor)
     os.close(descriptor)

@@ -9,14 +9,15 @@ from typing import Any
 
 from workers.executors.docker.python.installer.protocol import InstallError
 
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    from pip._vendor import tomli as tomllib
-
 
 def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return the content of a TOML file, or raise InstallError."""
+    # Loading it takes a tenth of the installer's time, and many projects have no such file.
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        from pip._vendor import tomli as tomllib
+
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
