@@ -15,6 +15,13 @@ from node.capability.rules.money import ABOVE_LIMIT
 PRICE: Final = "/dms/node/deployment/price"
 
 
+def require_valid_ensemble(text: str) -> None:
+    """Raise Refusal for an invalid ensemble. A site says that sooner than this process can load the parser."""
+    from deployments.spec.ensemble.parse import parse_ensemble
+
+    parse_ensemble(text).require_ensemble()
+
+
 def build_machines_field(*, own: bool) -> dict[str, str]:
     """Return the member of a request for `--own-machines`."""
     return {"Machines": "own"} if own else {}
@@ -80,10 +87,7 @@ class Submitter:
                     self.confirm_price(reason)
                     self.price_accepted = True
                 return
-        # The site has not seen it. Loading the parser here takes longer than that request.
-        from deployments.spec.ensemble.parse import parse_ensemble
-
-        parse_ensemble(ensemble).require_ensemble()
+        require_valid_ensemble(ensemble)
 
     def call(self, path: str, request: Mapping[str, object]) -> Any:
         """Invoke a behavior that deploys something. If the site refuses the price, ask and invoke it again."""

@@ -21,7 +21,7 @@ from dmsweb.client.single_task import (
     render_ensemble,
     upload_task_folder,
 )
-from dmsweb.client.submission import DeploymentOptions, Submitter
+from dmsweb.client.submission import DeploymentOptions, Submitter, require_valid_ensemble
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,8 @@ def prepare_task(
     if script:
         require_current_site(session)
         task = script.complete_task(task)
-    task.build_ensemble()  # it refuses unreadable options before the folder is read
+    else:  # a script has asked the site already, which checks it below
+        require_valid_ensemble(render_ensemble(task))
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
     if rerun and has_results and (script or is_name_chosen):
         identity = RunIdentity.derive(

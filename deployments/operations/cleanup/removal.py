@@ -114,9 +114,7 @@ def build_tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
         node_name=allocation.node.name,
         executor=allocation.executor,
         image=workload.image,
-        private_images=list_private_images(allocation.parsed_spec, dockerfile)
-        if workload.registry_login
-        else [],
+        private_images=list_private_images(allocation.parsed_spec, dockerfile),
         status=allocation.status,
         reason=allocation.reason,
         exit_code=allocation.exit_code,

@@ -128,7 +128,9 @@ def test_client_commands_import_no_parsing_or_signing_modules(tmp_path, verb):
 def test_run_loads_no_reader_and_no_follower_before_it_submits(tmp_path):
     late = "{'yaml', 'asyncio', 'deployments.spec.ensemble.model', 'dmsweb.client.follower'}"
     code = f"print(sorted({late} & set(sys.modules)))"
-    assert fresh("run", "--home", str(tmp_path), "alpine", "true", code=code) == "[]\n"
+    script = tmp_path / "train.py"
+    script.touch()
+    assert fresh("run", "--home", str(tmp_path), str(script), code=code) == "[]\n"
 
 
 def test_help_imports_no_command_module():
