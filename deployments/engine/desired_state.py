@@ -124,8 +124,7 @@ def request_ordered_restart(allocations: Sequence[Allocation], *, actor: str, na
         rows = deployment.allocations.filter(pk__in=[allocation.pk for allocation in allocations])
         restarting = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
         _require_readmission(deployment, [row for row in restarting if row.status in ALLOCATION_TERMINAL])
-        require_arrived_results(restarting)
-        discard_results_for_start(restarting)
+        _prepare_results(restarting)
         for row in restarting:
             _restart(deployment, row, actor, name)
 
@@ -176,10 +175,15 @@ def request_allocation_start(
                 allocation=row,
                 actor=actor,
             )
-            require_arrived_results(replicas, resume)
-            discard_results_for_start(replicas, resume)
+            _prepare_results(replicas, resume)
             for replica in replicas:
                 instances.request_next_attempt(deployment, replica, StartedBy(name), timezone.now())
+
+
+def _prepare_results(starting: Sequence[Allocation], resume: bool | None = None) -> None:
+    """Discard the results with which a start does not continue. Refuse it while they are only on another site."""
+    require_arrived_results(starting, resume)
+    discard_results_for_start(starting, resume)
 
 
 def _require_readmission(deployment: Deployment, ended: Sequence[Allocation]) -> None:
@@ -329,8 +333,7 @@ def start_ended_deployment(
         for volume in describe_volumes(owner, ensemble, deployment.name):
             if not volume.exists:
                 record_timeline_event(deployment, EventKind.NOTICE, volume.statement)
-        require_arrived_results(starting, resume)
-        discard_results_for_start(starting, resume)
+        _prepare_results(starting, resume)
         for row in starting:
             if row.desired != Desired.RETIRE:
                 instances.request_next_attempt(deployment, row, StartedBy(name), now)
