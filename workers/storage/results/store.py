@@ -23,6 +23,7 @@ from deployments.storage.results.reader import ResultsReader
 from node.models import Volume
 from node.selectors import local_node
 from node.workers.locks import hold_file_lock, try_lock_file
+from workers.storage.browse.flush import flush_folder
 from workers.storage.browse.tree import sync_file_system
 from workers.storage.files.store import BundleStore
 
@@ -30,6 +31,8 @@ from workers.storage.files.store import BundleStore
 READABLE_COUNT: Final = 2_000_000
 WRITERS_LOCK: Final = "writers"
 FLUSH_PAUSE_S: Final = 0.1
+# So many are flushed one by one. Flushing the file system also waits for other programs, such as a game's download.
+FEW_CHUNKS: Final = 64
 
 
 class ResultsStore(BundleStore):
@@ -60,7 +63,10 @@ class ResultsStore(BundleStore):
     def make_durable(self, digest: str) -> None:
         """Write a complete version to the disk. Otherwise a power cut could leave its row without its content."""
         self.mark_transient(digest)
-        self._flush()
+        if 0 < len(files := self.list_bundle_files(digest)) <= FEW_CHUNKS:
+            flush_folder(self.get_bundle_folder(digest), files)
+        else:
+            self._flush()
         self._schedule_measurement()
 
     @contextmanager

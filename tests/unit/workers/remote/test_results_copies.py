@@ -208,7 +208,7 @@ def test_interrupted_round_continues_with_the_same_snapshot(job, monkeypatch):
     "change", [{"status": "pending"}, {"desired": "retire"}, {"desired_attempt": 2}, {"current": False}]
 )
 def test_attempt_that_ends_during_the_round_leaves_no_copy(job, monkeypatch, change):
-    monkeypatch.setattr(results_store, "sync_file_system", lambda folder: Allocation.objects.update(**change))
+    monkeypatch.setattr(results_store, "flush_folder", lambda *paths: Allocation.objects.update(**change))
     run_round(job)
     assert (bool(job.sent), read_copies(job)) == (True, [])
 

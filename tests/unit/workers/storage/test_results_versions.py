@@ -192,3 +192,14 @@ def test_conversion_that_is_killed_loses_nothing(job, monkeypatch, owner, step):
     conversion.convert_deployment_archives(job.deployment_id)
     assert len(read_files(AllocationResults().open(job))) == 3
     assert job.results_versions.count() == 1
+
+
+def test_small_version_is_flushed_without_the_rest_of_its_disk(tmp_path, monkeypatch):
+    reader, flushed = store_version(tmp_path, pack_files(model=b"weights"), out="/work/out"), set()
+    monkeypatch.setattr(os, "fsync", lambda handle: flushed.add(os.fstat(handle).st_ino))
+    monkeypatch.setattr(ResultsStore, "_schedule_measurement", lambda store: None)
+
+    reader.store.make_durable(reader.version.digest)
+
+    files = reader.store.list_bundle_files(reader.version.digest)
+    assert files and {path.stat().st_ino for file in files for path in (file, file.parent)} <= flushed
