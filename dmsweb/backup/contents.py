@@ -81,6 +81,7 @@ RULES: Final = (
                 "recorded",
                 "built",
                 "init",
+                "projects",
                 "networks.json",
                 "subnets",
                 "paused",

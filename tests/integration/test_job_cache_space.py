@@ -84,3 +84,15 @@ def test_job_restarts_with_an_empty_cache_if_earlier_files_take_its_space(site: 
     job = get_allocation(deployment, "main")
     assert (job.status, job.attempt) == ("running", 2)
     assert not check_disk(deployment)
+
+
+def test_waiting_copy_of_a_project_gives_way_to_a_running_job(site: SteppedSite) -> None:
+    deployment = start_job(site, f"{download('new.bin')}; {WAIT}")
+    site.until(lambda: list_cached_files() == ["new.bin"], "the download")
+    copy = settings.DMS_HOME.path("work", "volumes", measure_cache().folder, ".job-cache", "projects", "old")
+    copy.mkdir(parents=True)
+    (copy / "data").write_bytes(bytes(20 * MIB))
+    Onboarding.objects.update(disk_bytes=30 * MIB)
+
+    assert [check_disk(deployment), check_disk(deployment)] == [False, False]
+    assert not copy.exists() and list_cached_files() == ["new.bin"]

@@ -7,6 +7,7 @@ this label.
 
 from __future__ import annotations
 
+import os
 import socket
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -287,6 +288,17 @@ class Streams(Protocol):
         is a link, that is what it leads to. AbsentPathError if there is nothing, and ExecutorError `gone` after the
         last chunk if some files could not be read. Close the archive: an engine locks the container until then.
         """
+
+    def open_changes(
+        self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
+    ) -> tuple[str, Generator[bytes]]:
+        """Do as `open_archive` for the absolute path of an uploaded folder.
+
+        The archive may lack the files that are still the uploaded ones, and the paths in it that `is_skipped`.
+        """
+
+    def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
+        """Return files of an uploaded folder that are known to be unchanged, as a process inside finds them."""
 
     def run_inside(
         self,

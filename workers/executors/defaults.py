@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import socket
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from deployments.access.logs.query import LogQuery
@@ -136,6 +137,16 @@ class BaseExecutor(Executor):
     def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError, because the executions have no files."""
         raise ExecutorError(Cause.GONE, f"the executor {self.name} has no files")
+
+    def open_changes(
+        self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
+    ) -> tuple[str, Generator[bytes]]:
+        """Return the whole folder, because only its content shows what has changed."""
+        return self.open_archive(execution_id, folder)
+
+    def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
+        """Return nothing, because only its content shows whether a file has changed."""
+        return {}
 
     def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return nothing, because there is no engine."""

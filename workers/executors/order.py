@@ -86,6 +86,27 @@ class BuildContext(Protocol):
         """Delete what this node has fetched and no longer needs."""
 
 
+class ProjectUpload(Protocol):
+    """The uploaded folder in which a job works. An executor that has an earlier version needs only some entries."""
+
+    @property
+    def path(self) -> str:
+        """Its place in the execution."""
+
+    @property
+    def bundle_folder(self) -> Path:
+        """A folder that exists for as long as the node keeps the upload."""
+
+    def list_entries(self, mount_points: Sequence[str], working_directory: str) -> list[BundleEntry]:
+        """Return the entries that the execution gets, each folder before its content. Raise ExecutorError."""
+
+    def resolve_owner(self, entry: BundleEntry, user: tuple[int, int]) -> tuple[int, int]:
+        """Return to whom an entry belongs in an execution of this user."""
+
+    def stream_entries(self, entries: Sequence[BundleEntry], inside: ContainerView) -> Iterator[bytes]:
+        """Return an archive of some of them, to unpack at `/`. Raise ExecutorError."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class WorkOrder:
     """The site's order to a node for one attempt. It is plain data, and is made anew for each attempt."""
@@ -150,7 +171,9 @@ class ExecutionRequest(WorkOrder):
     unnamed: UnnamedVolumeFactory = lambda paths: ()
     # Files to put into the execution before it starts, by their place in it.
     copies: tuple[tuple[str, ArchiveFactory], ...] = ()
-    # The places of those, and of the workload's files, that hold secrets or keys.
+    # The first of those, if it is a job's folder and so large that keeping it on the node pays.
+    project: ProjectUpload | None = None
+    # The places of the copies, and of the workload's files, that hold secrets or keys.
     secret_places: frozenset[str] = frozenset()
     # The first files of new volumes, by their folders. Each archive puts them at `VOLUME_SEED_PATH`.
     beginnings: tuple[tuple[Path, ArchiveFactory], ...] = ()

@@ -67,7 +67,8 @@ RECORDING = threading.Lock()
 PULL = "workers.tasks.images.pull"
 
 
-def _find_docker_executor(node: Node) -> DockerExecutor | None:
+def find_docker_executor(node: Node) -> DockerExecutor | None:
+    """Return the node's executor of containers, or None for a node without one."""
     from workers.executors.docker.executor import DockerExecutor
 
     executor = get_executors(node.identity.did).get("docker")
@@ -76,12 +77,12 @@ def _find_docker_executor(node: Node) -> DockerExecutor | None:
 
 def find_image_inventory(node: Node) -> ImageInventory | None:
     """Return the images of the node's engine, or None for a node without one."""
-    return docker.stock if (docker := _find_docker_executor(node)) else None
+    return docker.stock if (docker := find_docker_executor(node)) else None
 
 
 def build_helper_images(node: Node) -> None:
     """Build the helper images of an onboarded node. If that fails, the first use tries again and says why."""
-    if (docker := _find_docker_executor(node)) and onboarding.is_onboarded(node):
+    if (docker := find_docker_executor(node)) and onboarding.is_onboarded(node):
         with suppress(ExecutorError):
             docker.build_own_images()
 

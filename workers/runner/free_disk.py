@@ -34,6 +34,7 @@ from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import CommandTimeoutError
 from workers.runner.request import get_allocation_executor
 from workers.storage.cache.maintenance import maintain_caches
+from workers.storage.cache.projects import reclaim_project_space
 from workers.storage.cache.services import get_overfull_marker
 from workers.storage.results.changes import load_uploaded_entries
 from workers.storage.results.snapshot_folders import reclaim_snapshot_space
@@ -78,6 +79,8 @@ def _end_jobs_without_space(
         if choose_jobs_to_stop(uses.values(), pools) and reclaim_space():
             disk = measure_real_disk()
             pools = measure_disk_pools(node, uses, disk)
+    if choose_jobs_to_stop(uses.values(), pools) and reclaim_project_space(node, caches):
+        return set()  # `uses` still includes that space, so the next check decides
     exhausted = {
         use: pool
         for use, pool in choose_jobs_to_stop(uses.values(), pools).items()

@@ -26,6 +26,7 @@ from workers.runner.sync import get_local_runner, get_node_runner
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively
 from workers.storage.cache.maintenance import clear_caches_if_disk_is_short
+from workers.storage.cache.projects import sweep_projects
 from workers.storage.dataset.copies import clean_dataset_copies
 from workers.storage.files.cleanup import clean_file_stores_if_due
 from workers.storage.results.snapshot_folders import remove_ended_snapshots
@@ -129,6 +130,7 @@ def disks() -> None:
         remove_ended_snapshots(node)
         clean_file_stores_if_due()
         clean_dataset_copies(node)
+        sweep_projects(node)
     running = list(
         select_allocation_relations(Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING))
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import shutil
 import socket
 import threading
@@ -57,6 +58,8 @@ from workers.executors.docker.job_init import rules as job_init
 from workers.executors.docker.job_init.files import JobInitFiles
 from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.docker.nvidia import NvidiaDriver
+from workers.executors.docker.projects.folder import LentProject
+from workers.executors.docker.projects.pool import ProjectPool
 from workers.executors.docker.python.jobs import PythonJobs
 from workers.executors.docker.recording import Recording, start_recording
 from workers.executors.docker.rules import container as spec
@@ -135,6 +138,7 @@ class DockerExecutor(BaseExecutor):
         self._preparations = Preparations(home / "work" / "prepared", self._forget)
         self._hooks = HookRunner(self._engine, node_did, home)
         self._subpaths = SubpathVolumeCleaner(self._engine, node_did, home / "work" / "subpaths")
+        self.projects = ProjectPool(self._engine, home)
         self._bind_address = bind_address
         self._meter = ContainerMeter(self._engine)
         self._external = ExternalContainers(self._engine)
@@ -190,8 +194,13 @@ class DockerExecutor(BaseExecutor):
             if request.workload.python:
                 request = self._python_jobs.add_installer(request, image.get("Config") or {})
             self._subpaths.record_mounts(request.mounts)
-            with self._hooks.abort_start_on_failure(request.execution_id, self.kill):
-                launch = self._launch(request, image, partial(self._before_start, request, image, log))
+            with (
+                self._hooks.abort_start_on_failure(request.execution_id, self.kill),
+                self.projects.lend(request, self._get_container_name(request.execution_id)) as project,
+            ):
+                launch = self._launch(
+                    request, image, partial(self._before_start, request, image, log), project
+                )
         if self._resumptions.find_attempt(self._get_container_name(request.execution_id)) is None:
             if not launch.carried:  # else it has the image that it had, as a resumed one has
                 request.ran(request.image)
@@ -225,7 +234,11 @@ class DockerExecutor(BaseExecutor):
         self._start_recording(request, container)
 
     def _launch(
-        self, request: ExecutionRequest, image: Image, before_start: Callable[[str], None]
+        self,
+        request: ExecutionRequest,
+        image: Image,
+        before_start: Callable[[str], None],
+        project: LentProject | None = None,
     ) -> ContainerLaunch:
         launch = ContainerLaunch(
             self._engine,
@@ -242,6 +255,7 @@ class DockerExecutor(BaseExecutor):
             driver=self.driver,
             endpoint=partial(self.firewall.prepare_endpoint, request, self._prepare_endpoint),
             await_firewall=partial(self.firewall.ensure_endpoint_rules, request),
+            project=project,
         )
         launch.run()
         return launch
@@ -433,8 +447,11 @@ class DockerExecutor(BaseExecutor):
 
     def remove(self, execution_id: str) -> None:
         """Remove the container with its anonymous volumes. Harmless when it is gone."""
-        if self._find_container(execution_id) is not None:
-            with self._engine.translate_errors("removing the container", Cause.ENGINE_UNREACHABLE):
+        if (document := self._find_container(execution_id)) is not None:
+            with (
+                self.projects.take_back(document),
+                self._engine.translate_errors("removing the container", Cause.ENGINE_UNREACHABLE),
+            ):
                 try:
                     self._engine.client().remove_container(
                         self._get_container_name(execution_id), v=True, force=True
@@ -537,6 +554,18 @@ class DockerExecutor(BaseExecutor):
             raise ExecutorError(Cause.GONE, "the container no longer exists")
         return archive.open_container_archive(self._engine, document, path)
 
+    def open_changes(
+        self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
+    ) -> tuple[str, Generator[bytes]]:
+        """Return an archive of a folder. Only that of a kept project leaves the unchanged files out."""
+        document = self._find_container(execution_id)
+        changes = self.projects.open_changes(document, folder, is_skipped) if document else None
+        return (folder, changes) if changes else self.open_archive(execution_id, folder)
+
+    def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
+        """Return the files of a kept project that are still the uploaded ones."""
+        return self.projects.list_unchanged_files(self._find_container(execution_id) or {}, folder)
+
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the container, with the same user, limits and namespaces."""
         document = self._require_running(execution_id)
@@ -560,15 +589,17 @@ class DockerExecutor(BaseExecutor):
                 terminal.kill_orphaned_terminal(self._engine, document, handle)
 
     def measure_disk_usage(self, execution_id: str) -> int:
-        """Return the bytes written to the container's layer and to its image's volumes; 0 when it is gone."""
+        """Return the bytes written to the container's layer, project and image's volumes; 0 when it is gone."""
         document = self._find_container(execution_id, size=True)
         if not document:
             return 0
-        return self._meter.disks.record(execution_id, usage.measure_written_bytes(document))
+        written_bytes = usage.measure_written_bytes(document) + self.projects.measure_bytes(document)
+        return self._meter.disks.record(execution_id, written_bytes)
 
     def find_fullest_folder(self, execution_id: str) -> str:
         """Return the folder in which the container has written most, as far as this process may read it."""
-        return usage.find_fullest_folder(self._find_container(execution_id) or {})
+        document = self._find_container(execution_id) or {}
+        return usage.find_fullest_folder(document, self.projects.list_mounts(document))
 
     def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return what each running container uses, read from its control groups if possible, else from the engine."""

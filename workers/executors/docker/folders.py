@@ -45,7 +45,12 @@ def set_mode_and_mtime_as_root(folder: Path, path: str, mode: int, modified_ns: 
 
 def remove_folder_as_root(folder: Path) -> None:
     """Delete a folder and its content."""
-    _run_as_root(folder.parent, ["rm", "-rf", f"{MOUNT_POINT}/{folder.name}"])
+    remove_paths_as_root(folder.parent, [folder.name])
+
+
+def remove_paths_as_root(folder: Path, paths: Sequence[str]) -> None:
+    """Delete these files and folders inside a folder."""
+    _run_as_root(folder, ["rm", "-rf", *(f"{MOUNT_POINT}/{path}" for path in paths)])
 
 
 def _run_as_root(folder: Path, argv: Sequence[str]) -> str:

@@ -26,6 +26,7 @@ from workers.executors.docker.engine import Engine, describe_api_error, is_disk_
 from workers.executors.docker.gpu import can_engine_provide_driver, choose_gpu_options, must_avoid_toolkit
 from workers.executors.docker.job_init import rules as job_init
 from workers.executors.docker.job_init.files import JobInitFiles
+from workers.executors.docker.projects.folder import PROJECT, LentProject
 from workers.executors.docker.proxies import get_container_proxies
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.cuda import CudaFit, check_cuda
@@ -102,6 +103,7 @@ class ContainerLaunch:
         driver: nvidia.NvidiaDriver,
         endpoint: Callable[[], Endpoint],
         await_firewall: Callable[[Endpoint], None],
+        project: LentProject | None = None,
     ) -> None:
         self._engine = engine
         self._networks = networks
@@ -112,6 +114,7 @@ class ContainerLaunch:
         self._job_init_files = job_init_files
         self._can_mount_job_init = True
         self._cache = request.cache  # None once the engine has refused to mount it
+        self._project = project  # the same
         self._bind_address = bind_address
         self._image_id = image_id.removeprefix(
             "sha256:"
@@ -150,6 +153,9 @@ class ContainerLaunch:
             elif self._cache and any(str(path) in error.detail for path in (self._cache.parent, CACHE_PATH)):
                 logger.warning("%s runs without a cache: %s", self._name, error.detail)
                 self._cache = None
+            elif self._project and str(self._project.folder.root) in error.detail:
+                logger.warning("%s gets a copy of its whole folder: %s", self._name, error.detail)
+                self._project = None
             elif isinstance(error, EngineFaultError) and not self._has_retried:
                 logger.warning("%s is tried again: %s", self._name, error.detail)
                 self._has_retried = True
@@ -176,7 +182,7 @@ class ContainerLaunch:
                 if inherited.source:
                     ContainerFileCopier(self._engine, self._request, inherited.source, container).run()
                 elif not resumed:
-                    initial_files.put_initial_files(self._engine, self._request, container)
+                    initial_files.put_initial_files(self._engine, self._request, container, self._project)
                     self._add_missing_account(container)
                 if not resumed and (cache := job_cache.find_cache_folder(self._create_document)):
                     job_cache.create_pip_folder(self._engine, container, cache)
@@ -401,6 +407,8 @@ class ContainerLaunch:
             document["Env"] += self._list_thread_variables(document)
             document["Env"] += job_init.list_launcher_variables(document, self._fetch_image_config())
             document = self._add_job_init(self._add_cache(document))
+        if self._project:
+            document = self._project.add_mount(document)
         document = drop_unsupported_limits(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)
         if 0 < limit < updates.STARTING_NANO_CPUS and updates.can_limit_after_start(self._engine, request):
@@ -532,7 +540,11 @@ class ContainerLaunch:
         if labels.get(f"{LABEL}.node") != self._request.node_did:
             detail = f"the container name {self._name} belongs to an external container"
             raise ExecutorError(Cause.START_FAILED, detail)
-        return str(document["Id"]) if document["State"].get("Status") == "created" else None
+        if document["State"].get("Status") != "created":
+            return None
+        if self._project and labels.get(PROJECT) != self._project.folder.root.name:
+            self._project = None  # it was created without the folder
+        return str(document["Id"])
 
     def _discard(self, container: str) -> None:
         try:

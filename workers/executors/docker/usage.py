@@ -47,11 +47,11 @@ def measure_written_bytes(document: Container) -> int:
     return total
 
 
-def find_fullest_folder(document: Container) -> str:
+def find_fullest_folder(document: Container, projects: Mapping[str, Path]) -> str:
     """Return the folder to which a container has written most; an empty text if that cannot be read.
 
     The layer of a container and the volumes that its image declares belong to root. The answer is a folder of at most
-    two names, such as /var/log.
+    two names, such as /var/log. `projects` has the machine's folders that count as the container's own, by their paths.
     """
     layer = Path(_find_upper_folder(document) or "?")
     sizes = {
@@ -61,6 +61,9 @@ def find_fullest_folder(document: Container) -> str:
     for folder in _list_subfolders(layer):
         for place in (folder, *_list_subfolders(folder)):
             sizes[f"/{place.relative_to(layer)}"] = measure_folder_bytes(place)
+    for path, folder in projects.items():
+        for place in (folder, *_list_subfolders(folder)):
+            sizes[str(path / place.relative_to(folder))] = measure_folder_bytes(place)
     largest = max(sizes.values(), default=0)
     # A folder has at least the size of its subfolder: the longest path that holds most of it says more.
     close = [name for name, size in sizes.items() if largest and size * 10 >= largest * 9]

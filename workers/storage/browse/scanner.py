@@ -105,7 +105,7 @@ class Scanner:
                 yield _encode_entry({"path": path, "type": UNREADABLE})
 
     def _scan_file(self, entry: FolderEntry, status: os.stat_result, path: str) -> Iterator[bytes]:
-        if (signature := _compute_signature(path, status)) in self._signatures:
+        if (signature := compute_signature(path, status)) in self._signatures:
             yield _encode_entry({"path": path, "type": UNCHANGED, "signature": signature})
             return
         # The handle keeps this version, even if the job renames a newer one over it.
@@ -115,7 +115,7 @@ class Scanner:
             scanned = _describe_entry(path, "file", status) | {"size": status.st_size}
             # Timestamps are coarse, so a file that was just written could change again and keep its signature.
             if not self._compute_unsettled_s(status):
-                scanned["signature"] = _compute_signature(path, status)
+                scanned["signature"] = compute_signature(path, status)
             yield _encode_entry(scanned)
             yield from self._read_content(handle, status)
         finally:
@@ -168,7 +168,7 @@ def _encode_entry(entry: ScannedEntry) -> bytes:
     return json.dumps(entry).encode() + b"\n"
 
 
-def _compute_signature(path: str, status: os.stat_result) -> str:
+def compute_signature(path: str, status: os.stat_result) -> str:
     """Return a short text that changes whenever the file at this path does."""
     identity = (path, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
     return hashlib.blake2b(ascii(identity).encode(), digest_size=12).hexdigest()

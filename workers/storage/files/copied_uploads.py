@@ -8,16 +8,28 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
+from typing import Protocol, TypeVar
 
-from deployments.spec.formats.entries import FOLDER, ROOT, decode_file_name
+from deployments.spec.formats.bundle import iter_chunk_sizes
+from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
 from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, Mount
+from workers.storage.files.seeds import UidGid
 from workers.storage.files.store import BundleStore
-from workers.storage.files.trees import stream_bundle_archive
-from workers.storage.results.restoring import is_at_or_below, resolve_result_path
+from workers.storage.files.trees import resolve_entry_owner, stream_bundle_archive
+from workers.storage.results.restoring import is_at_or_below
+
+Result = TypeVar("Result")
+
+
+class ChunkFetcher(Protocol):
+    """Gets the chunks that a function finds missing or damaged, and calls it again."""
+
+    def __call__(self, use: Callable[[], Result], /) -> Result:
+        """Return the result of the function. Raise ExecutorError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,38 +42,68 @@ class CopiedUpload:
     own: bool
     # The paths of `results` that the container gets from an earlier attempt instead.
     restored: Sequence[str] = ()
+    # Without it, all chunks have been checked. With it, only those that are copied will be.
+    fetcher: ChunkFetcher | None = None
+
+    @property
+    def bundle_folder(self) -> Path:
+        """The folder of the bundle in its store."""
+        return self.store.get_bundle_folder(self.digest)
 
     def stream_archive(self, inside: ContainerView) -> Iterator[bytes]:
-        """Return the archive for the container's own files, without the paths of volumes and of restored results."""
-        covered = [
-            *filter(self._locate, inside.mount_points),
-            *(resolve_result_path(path, inside) for path in self.restored),
-        ]
-        entries = (
-            entry
-            for entry in self.store.read_entries(self.digest)
-            if not (covered and is_at_or_below(f"{self.path}/{decode_file_name(entry.path)}", covered))
-        )
-        return stream_bundle_archive(self.store, self.digest, self.path, inside, entries, own=self.own)
+        """Return the archive for the container's own files."""
+        return self.stream_entries(self.list_entries(inside.mount_points, inside.working_directory), inside)
+
+    def list_entries(self, mount_points: Sequence[str], working_directory: str) -> list[BundleEntry]:
+        """Return the entries for the container's own files, without the paths of volumes and of restored results."""
+        restored = [posixpath.normpath(posixpath.join(working_directory, path)) for path in self.restored]
+        if is_at_or_below(self.path, restored):
+            return []
+        places = filter(None, map(self._locate, (*mount_points, *restored)))
+        covered = tuple(b"/".join(segments) + b"/" for segments in places)
+        return [entry for entry in self._read_entries() if not (entry.path + b"/").startswith(covered)]
+
+    def resolve_owner(self, entry: BundleEntry, user: UidGid) -> UidGid:
+        """Return to whom an entry belongs in a container of this user."""
+        return user if self.own else resolve_entry_owner(entry, user)
+
+    def stream_entries(self, entries: Sequence[BundleEntry], inside: ContainerView) -> Iterator[bytes]:
+        """Return the archive of some entries."""
+        return self._stream_to(self.path, entries, inside)
 
     def has_folder_at(self, mount: Mount) -> bool:
         """Say whether the mount hides a folder of the upload."""
         segments = self._locate(mount.destination)
         return bool(segments) and any(
-            entry.type == FOLDER and entry.path_segments == segments
-            for entry in self.store.read_entries(self.digest)
+            entry.type == FOLDER and entry.path_segments == segments for entry in self._read_entries()
         )
 
     def stream_volume_archive(self, mount: Mount, inside: ContainerView) -> Iterator[bytes]:
         """Return the archive that puts the folder which a mount hides into its volume."""
         segments = self._locate(mount.destination)
-        entries = (
+        entries = [
             replace(entry, path=b"/".join(entry.path_segments[len(segments) :]) or ROOT)
-            for entry in self.store.read_entries(self.digest)
+            for entry in self._read_entries()
             if entry.path_segments[: len(segments)] == segments
-        )
-        destination = posixpath.join(VOLUME_SEED_PATH, mount.subpath)
+        ]
+        return self._stream_to(posixpath.join(VOLUME_SEED_PATH, mount.subpath), entries, inside)
+
+    def _read_entries(self) -> list[BundleEntry]:
+        def read() -> list[BundleEntry]:
+            return list(self.store.read_entries(self.digest))
+
+        return self.fetcher(read) if self.fetcher else read()
+
+    def _stream_to(
+        self, destination: str, entries: Sequence[BundleEntry], inside: ContainerView
+    ) -> Iterator[bytes]:
+        if self.fetcher:
+            self.fetcher(partial(self._check_chunks, entries))
         return stream_bundle_archive(self.store, self.digest, destination, inside, entries, own=self.own)
+
+    def _check_chunks(self, entries: Sequence[BundleEntry]) -> None:
+        for chunk, _ in iter_chunk_sizes(entries):
+            self.store.read(chunk)
 
     def _locate(self, mount_point: str) -> tuple[bytes, ...]:
         """Return the path of a mount point inside the upload. It is empty if the mount point is not below `path`."""

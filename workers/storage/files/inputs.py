@@ -23,6 +23,7 @@ from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.fields.volumes import iter_required_folders
+from deployments.spec.formats.entries import FOLDER
 from deployments.statements.results import ContinuesWithAttempt
 from deployments.storage.results.retention import is_handed_over
 from node.machine.services.ledger import clear_reservation_expiry
@@ -34,7 +35,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
 from workers.storage.dataset.copies import prepare_dataset_store
 from workers.storage.files.context import BundleBuildContext
-from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
+from workers.storage.files.copied_uploads import ChunkFetcher, CopiedUpload, find_uploaded_files
 from workers.storage.files.downloads import ensure_downloaded
 from workers.storage.files.fetcher import FINAL_STATUSES, BundleFetcher
 from workers.storage.files.sources import ChunkSource, HostSource, OrchestratorSource
@@ -46,6 +47,7 @@ from workers.storage.results.checkpoints import require_saved_version
 from workers.storage.results.restoring import (
     EarlierResults,
     ResultsUnavailableError,
+    is_at_or_below,
 )
 from workers.storage.results.store import ResultsStore
 from workers.storage.volume.first_user import add_volume_claims
@@ -53,6 +55,8 @@ from workers.storage.volume.first_user import add_volume_claims
 LOCK_RETRY_S = 0.1
 # Damaged chunks are found one by one.
 DAMAGED_MAX = 100
+# A smaller folder is copied as quickly as a kept one is found and cleaned.
+KEPT_MIN_ENTRIES, KEPT_MIN_BYTES = 100, 8 << 20
 Result = TypeVar("Result")
 
 
@@ -123,12 +127,7 @@ def _add_bundles(
             if source is not None and digest not in copied:
                 store.drop_chunks(digest)
         elif volume is None:
-            _fetch_for_start(
-                request, allocation, store, digest, partial(store.verify, digest, request.progress)
-            )
-            # The command must be able to write to the folder in which it works.
-            own = place == request.workload.working_directory
-            uploads.append(CopiedUpload(store, digest, place, own, restored))
+            uploads.append(_prepare_copy(request, allocation, store, digest, place, restored))
         elif volume.new:
             _fetch_for_start(
                 request, allocation, store, digest, partial(store.verify, digest, request.progress)
@@ -143,10 +142,31 @@ def _add_bundles(
         request,
         mounts=tuple(mounts),
         copies=tuple((upload.path, upload.stream_archive) for upload in uploads),
+        project=uploads[0] if uploads and uploads[0].fetcher else None,
         find_uploaded_files=partial(find_uploaded_files, uploads),
         beginnings=tuple(beginnings),
         merges=tuple(merges),
     )
+
+
+def _prepare_copy(
+    request: ExecutionRequest,
+    allocation: Allocation,
+    store: BundleStore,
+    digest: str,
+    place: str,
+    restored: Sequence[str],
+) -> CopiedUpload:
+    """Fetch a bundle that the container gets as its own files. Of a job's large folder, it may need only a part."""
+    fetcher: ChunkFetcher = partial(_fetch_for_start, request, allocation, store, digest)
+    # The command must be able to write to the folder in which it works.
+    own = place == request.workload.working_directory
+    if request.cache and is_at_or_below(request.workload.working_directory, [place]):
+        bundle = fetcher(partial(store.read_bundle, digest))
+        if bundle.type == FOLDER and (bundle.entries >= KEPT_MIN_ENTRIES or bundle.size >= KEPT_MIN_BYTES):
+            return CopiedUpload(store, digest, place, own, restored, fetcher)
+    fetcher(partial(store.verify, digest, request.progress))
+    return CopiedUpload(store, digest, place, own, restored)
 
 
 def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> EarlierResults | None:

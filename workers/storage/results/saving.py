@@ -107,15 +107,15 @@ def _write_version(
             builder, store, alive, can_wait=can_wait, withheld=list_secret_paths(spec)
         )
         for position, path in enumerate(paths):
+            changes = None
             if position == len(spec.named_results):
-                builder.keep_only_changes(
-                    position, ChangeFilter.for_job(allocation).without(collector.places)
-                )
+                changes = ChangeFilter.for_job(allocation).without(collector.places)
+                builder.keep_only_changes(position, changes)
                 # A large download beside whole results must not keep the job from continuing.
                 if position and all(collector.places) and not lacking:
                     collector.limit_kind = OmissionKind.SKIPPED
             omissions_before = len(collector.omissions)
-            collector.add(executor, allocation.execution_id, path)
+            collector.add(executor, allocation.execution_id, path, changes)
             if any(omission.is_loss for omission in collector.omissions[omissions_before:]):
                 lacking.append(collector.places[-1] or path)
         digest = builder.finish(spec.results).digest if any(collector.places) else ""
@@ -150,12 +150,17 @@ class ResultsCollector:
         self._limit_reason = ""
         self._size = self._missing = self._skipped = 0
 
-    def add(self, executor: Streams, execution_id: str, path: str) -> None:
+    def add(
+        self, executor: Streams, execution_id: str, path: str, changes: ChangeFilter | None = None
+    ) -> None:
         """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
         position, size = len(self.places), self._size
         for number in range(TRIES):
             try:
-                place, chunks = executor.open_archive(execution_id, path)
+                if changes:
+                    place, chunks = executor.open_changes(execution_id, changes.folder, changes.is_skipped)
+                else:
+                    place, chunks = executor.open_archive(execution_id, path)
                 self._builder.withhold(position, place, self._withheld)
                 with closing(chunks):
                     self._add_archive(position, place, chunks)

@@ -41,7 +41,7 @@ from deployments.storage.results.versions import list_job_versions
 from node.wake import enqueue_now, format_node_queue
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.storage.browse.scanner import ScanRequest
+from workers.storage.browse.scanner import ScanRequest, compute_signature
 from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.changes import ChangeFilter
@@ -172,6 +172,11 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
     if spec.keep_changes:
         changes = ChangeFilter.for_job(allocation)
         request["skipped"] = [f"{len(spec.named_results)}/{os.fsdecode(path)}" for path in changes.skipped]
+        if not signatures:  # later scans have those of the scan before
+            request["signatures"] = [
+                compute_signature(f"{len(spec.named_results)}/{path}", status)
+                for path, status in executor.list_unchanged_files(execution_id, changes.folder).items()
+            ]
     command = ExecCommand(files=SCAN, withheld=list_secret_paths(spec))
     with closing(executor.open_terminal(execution_id, command)) as terminal:
         terminal.write(json.dumps(request).encode() + b"\n")

@@ -90,8 +90,8 @@ def test_fullest_folder_is_found_without_following_symlinks(tmp_path: Path) -> N
         (folder / "file").write_bytes(b"x" * size)
     (layer / "link").symlink_to(outside)
     document = {"GraphDriver": {"Data": {"UpperDir": str(layer)}}}
-    assert find_fullest_folder(document) == "/var/log"
-    assert find_fullest_folder({}) == ""
+    assert find_fullest_folder(document, {}) == "/var/log"
+    assert find_fullest_folder({}, {}) == ""
 
 
 def test_allocation_furthest_over_its_reservation_is_ended_when_the_offer_is_full(

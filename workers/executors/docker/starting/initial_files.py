@@ -12,12 +12,15 @@ from deployments.spec.formats.entries import BundleEntry
 from node.workers.progress import ByteProgress
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.host_files import HostPath
+from workers.executors.docker.projects.folder import LentProject
 from workers.executors.docker.rules import container as provision
 from workers.executors.order import ContainerView, ExecutionRequest
 
 
-def put_initial_files(engine: Engine, request: ExecutionRequest, container: str) -> None:
-    """Put the first files into a new container."""
+def put_initial_files(
+    engine: Engine, request: ExecutionRequest, container: str, project: LentProject | None = None
+) -> None:
+    """Put the first files into a new container. `project` takes the place of the first of the request's copies."""
     client = engine.client()
     if request.scripts:
         with engine.translate_errors("copying the provision scripts"):
@@ -36,8 +39,14 @@ def put_initial_files(engine: Engine, request: ExecutionRequest, container: str)
             progress = ByteProgress("copying files", request.progress)
             fill = partial(_fill_file, engine, container, progress)
             view = replace(open_container_view(engine, container), mount_points=mount_points, fill=fill)
-            for _, archive in request.copies:
-                client.put_archive(container, "/", progress.count(archive(view)))
+
+            def unpack(chunks: Iterator[bytes]) -> None:
+                client.put_archive(container, "/", progress.count(chunks))
+
+            if project:
+                project.update(view, unpack)
+            for _, archive in request.copies[1:] if project else request.copies:
+                unpack(archive(view))
 
 
 def _fill_file(

@@ -1,0 +1,194 @@
+"""A job's large folder stays on the machine, so a run costs what has changed. `e2e/test_edit_and_run.py` has more."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import shutil
+import tarfile
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from docker import DockerClient
+
+from deployments.access.worker_interfaces import ExecCommand
+from deployments.rules.browsing import SCAN
+from deployments.spec.formats.entries import FILE, BundleEntry
+from dmsweb.client.files.scan import scan_into_bundle
+from tests.integration.docker_rig import Rig
+from workers.executors.docker.projects import folder as project_folder
+from workers.executors.order import ContainerView, ExecutionRequest, Mount
+from workers.storage.browse.scanner import ScanRequest, compute_signature
+from workers.storage.cache.folders import get_cache_folder
+from workers.storage.files.copied_uploads import CopiedUpload
+from workers.storage.files.store import BundleStore
+
+ALL = {"train.sh", "data/a", "data/b", "src/c"}
+
+
+@dataclass(frozen=True, slots=True)
+class CountedUpload(CopiedUpload):
+    sent: set[str] = field(default_factory=set)
+
+    def stream_entries(self, entries: Sequence[BundleEntry], inside: ContainerView) -> Iterator[bytes]:
+        self.sent.update(entry.path.decode() for entry in entries if entry.type == FILE)
+        return CopiedUpload.stream_entries(self, entries, inside)
+
+
+class Project:
+    """A folder on a laptop. `sent` has the files that the last start has copied."""
+
+    def __init__(self, rig: Rig) -> None:
+        self.rig, self.folder, self.store = rig, rig.home / "laptop", BundleStore(rig.home / "store")
+        self.sent: set[str] = set()
+        for name in ALL:
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(f"{name}\n")
+
+    def request(
+        self, script: str, *, owner: str = "ann", user: str = "", path: str = "/work", **changes: Any
+    ) -> ExecutionRequest:
+        bundle = scan_into_bundle(self.folder, lambda digest, data: self.store.add(data), dated=True)
+        self.store.commit_bundle(bundle.digest)
+        self.sent = set()
+        upload = CountedUpload(self.store, bundle.digest, path, own=True, sent=self.sent)
+        return self.rig.request(
+            *("sh", "-ec", script),
+            params={"working_directory": path, "user": user},
+            cache=get_cache_folder(self.rig.home, f"did:key:{owner}", user),
+            copies=((path, upload.stream_archive),),
+            project=upload,
+            **changes,
+        )
+
+    def finish(self, request: ExecutionRequest) -> str:
+        self.rig.docker.start(request)
+        assert self.rig.ended(request.execution_id).exit_code == 0, self.rig.text(request.execution_id)
+        return request.execution_id
+
+    def run(self, script: str = "true", **options: Any) -> str:
+        execution_id = self.finish(self.request(script, **options))
+        output = self.rig.text(execution_id)
+        self.rig.docker.remove(execution_id)
+        return output
+
+    def list_kept_files(self) -> set[str]:
+        tops = self.rig.home.glob("work/volumes/*/.job-cache/projects/*/files")
+        return {str(path.relative_to(top)) for top in tops for path in top.rglob("*") if not path.is_dir()}
+
+
+@pytest.fixture
+def project(rig: Rig) -> Project:
+    return Project(rig)
+
+
+@pytest.mark.ci
+def test_run_copies_and_reads_back_only_what_has_changed(rig: Rig, project: Project) -> None:
+    project.run()
+    assert project.sent == ALL
+    (project.folder / "train.sh").write_text("edited\n")
+    script = (
+        "touch -r data/a /tmp/time; echo DATA/A > data/a; touch -r /tmp/time data/a; "
+        "mkdir -p out skipped; echo new > out/new; echo x > skipped/x; ln -s /etc/passwd link; "
+        "umask 77; mkdir closed; echo inner > closed/inner; echo key > src/key; chown -R 5 closed"
+    )
+    execution_id = project.finish(project.request(script, default_rights=True))
+    assert project.sent == {"train.sh"}
+    assert set(rig.docker.list_unchanged_files(execution_id, "/work")) == ALL - {"data/a"}
+
+    _, chunks = rig.docker.open_changes(execution_id, "/work", b"skipped".__eq__)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+        contents = {item.name: tar.extractfile(item).read() for item in tar if item.isfile()}  # type: ignore[union-attr]
+        assert tar.getmember("work/link").linkname == "/etc/passwd"
+        assert [tar.getmember(name).uid for name in ("work/out/new", "work/closed/inner")] == [0, 5]
+    assert contents == {
+        "work/data/a": b"DATA/A\n",
+        "work/out/new": b"new\n",
+        "work/closed/inner": b"inner\n",
+        "work/src/key": b"key\n",
+    }
+
+    rig.docker.remove(execution_id)
+    assert project.list_kept_files() == ALL - {"data/a"}
+    assert project.run("cat data/a; ls").split() == ["data/a", "data", "src", "train.sh"]
+    assert project.sent == {"data/a"}
+
+
+def test_snapshot_need_not_read_unchanged_files(rig: Rig, project: Project) -> None:
+    request = project.request("echo more >> data/a; echo begun; exec sleep 600")
+    rig.docker.start(request)
+    assert next(rig.docker.read_logs(request.execution_id, stream="both", follow=True)) == b"begun\n"
+    unchanged = rig.docker.list_unchanged_files(request.execution_id, "/work")
+    signatures = [compute_signature(f"0/{path}", status) for path, status in unchanged.items()]
+    with closing(rig.docker.open_terminal(request.execution_id, ExecCommand(files=SCAN))) as scan:
+        scan.write(json.dumps(ScanRequest(paths=["."], signatures=signatures, settle_s=0)).encode() + b"\n")
+        output = b"".join(data for _, data in iter(scan.read, None))
+    assert re.findall(rb'"path": "0/([^"]*)", "type": "file"', output) == [b"data/a"]
+
+
+def test_other_person_gets_nothing_of_a_kept_folder(project: Project) -> None:
+    project.run()
+    project.run(owner="bob")
+    assert project.sent == ALL
+
+
+def test_files_belong_to_the_user_of_each_run(project: Project) -> None:
+    project.run()
+    assert project.run("stat -c %u . data data/a; echo x >> src/c", user="7").split() == ["7"] * 3
+
+
+def test_folder_counts_as_the_disk_of_its_job(rig: Rig, project: Project) -> None:
+    (project.folder / "data/a").write_bytes(bytes(1 << 20))
+    project.run()
+    script = "mkdir -m 700 out; head -c 2097152 /dev/zero > out/x; ln out/x out/y"
+    execution_id = project.finish(project.request(script))
+    assert rig.docker.measure_disk_usage(execution_id) >> 20 == 3
+
+
+def test_folder_that_the_image_has_is_not_hidden(project: Project) -> None:
+    assert project.run("ls passwd train.sh", path="/etc").split() == ["passwd", "train.sh"]
+    assert not project.list_kept_files()
+
+
+def test_volume_inside_the_folder_keeps_its_files(rig: Rig, project: Project) -> None:
+    (volume := rig.home / "volume").mkdir()
+    volume.chmod(0o777)
+    project.run()
+    assert project.run("ls data; echo x > data/x", mounts=(Mount(volume, "/work/data"),)) == ""
+    assert project.run("ls data").split() == ["a", "b"]
+    assert [path.name for path in volume.iterdir()] == ["x"]
+
+
+def test_nothing_is_trusted_after_a_boot(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    project.run()
+    monkeypatch.setattr(project_folder, "read_boot_id", lambda: "the next one")
+    project.run()
+    assert project.sent == ALL
+
+
+def test_second_start_of_a_running_job_leaves_its_files(rig: Rig, project: Project) -> None:
+    request = project.request("echo x > new; echo begun; until [ -e /tmp/go ]; do sleep 0.05; done; cat new")
+    rig.docker.start(request)
+    assert next(rig.docker.read_logs(request.execution_id, stream="both", follow=True)) == b"begun\n"
+    rig.docker.start(request)
+    rig.docker.projects.sweep()
+    rig.docker.run_inside(request.execution_id, ["touch", "/tmp/go"], timeout_s=30, max_bytes=100)
+    assert rig.ended(request.execution_id).exit_code == 0
+
+
+def test_sweep_takes_back_a_folder_and_deletes_it_with_the_upload(
+    rig: Rig, project: Project, docker_client: DockerClient
+) -> None:
+    project.finish(project.request("echo x > new"))
+    (container,) = docker_client.containers.list(all=True, filters={"label": f"dms.node={rig.node}"})
+    container.remove()
+    rig.docker.projects.sweep()
+    assert project.list_kept_files() == ALL
+
+    shutil.rmtree(project.store.root)
+    rig.docker.projects.sweep()
+    assert not project.list_kept_files() and not any((rig.home / "work/projects").iterdir())

@@ -1,0 +1,306 @@
+"""One copy of a project on this machine, and what has happened to its files since they were uploaded.
+
+    files/        what a job's container has as its working folder
+    stamps.json   the `Stamps` of those files
+    origin.json   its `Origin`
+
+A job can set the size and the modification time of a file, but not its ctime, which every change moves. So a file with
+the recorded inode and ctime is still the uploaded one, and nobody has to read it. The engine writes the files, because
+a site that is not root cannot give them their owner.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+import stat
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, TypeVar
+
+from capabilities.rules.atomic_files import write_atomically
+from deployments.spec.formats.entries import FOLDER, NS, ROOT, BundleEntry
+from node.workers.stopping import raise_if_stopping
+from workers.executors.base import LABEL, ExecutorError
+from workers.executors.docker.folders import measure_folder_as_root, remove_paths_as_root
+from workers.executors.docker.rules.documents import NewContainer, NewMount
+from workers.executors.order import ContainerView, ProjectUpload
+from workers.executors.process.shim import read_boot_id
+from workers.storage.files.removal import remove_folder
+
+# The label of a container, with the name of its copy.
+PROJECT: Final = f"{LABEL}.project"
+TOP: Final = os.fsdecode(ROOT)
+# The kernel's clock for files advances at least this often.
+TICK_NS: Final = 10_000_000
+# So many of the longest paths fit into one command line.
+REMOVED_AS_ROOT_MAX: Final = 400
+Record = TypeVar("Record")
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """Whose project it is: the folder in which it waits between runs, and that of its upload in the owner's store.
+
+    `sample` has a few digests of its content, by which a later version finds it.
+    """
+
+    idle_folder: str
+    bundle_folder: str
+    sample: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Stamps:
+    """By path, the inode and ctime of each file, folder and link after the copy, and the version that it is.
+
+    The top folder belongs to the container's `user`, whom the machine knows as `owner`. Nothing is flushed to the
+    disk, so stamps count only until the next boot.
+    """
+
+    boot_id: str = ""
+    user: Sequence[int] = ()
+    owner: Sequence[int] = ()
+    paths: Mapping[str, tuple[int, int, str]] = field(default_factory=dict)
+
+    def match(self, path: str, status: os.stat_result) -> bool:
+        """Say whether nothing has happened at a path since the copy."""
+        stamp = self.paths.get(path)
+        return stamp is not None and stamp[1] == status.st_ctime_ns and stamp[0] == status.st_ino
+
+    def has_folder_at(self, path: str) -> bool:
+        """Say whether the copy has put a folder there."""
+        return path in self.paths and self.paths[path][2].startswith(FOLDER)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The `unchanged` files and links, the uploaded `folders` that remain, and the topmost paths of all the rest."""
+
+    stamps: Stamps
+    unchanged: dict[str, os.stat_result] = field(default_factory=dict)
+    folders: dict[str, os.stat_result] = field(default_factory=dict)
+    changed: list[str] = field(default_factory=list)
+
+    def has_version(self, path: str, version: str) -> bool:
+        """Say whether a path still has this version."""
+        status = self.unchanged.get(path) or self.folders.get(path)
+        return (
+            status is not None and self.stamps.match(path, status) and self.stamps.paths[path][2] == version
+        )
+
+
+class ProjectFolder:
+    """A copy of a project. Paths are relative to `files`."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.files = root / "files"
+
+    def read_origin(self) -> Origin | None:
+        """Return whose project it is, or None if that is lost."""
+        return _read_record(self.root / "origin.json", Origin)
+
+    def write_origin(self, origin: Origin) -> None:
+        """Store whose project it is."""
+        _write_record(self.root / "origin.json", origin)
+
+    def forget_origin(self) -> None:
+        """Keep every later job from getting the copy."""
+        (self.root / "origin.json").unlink(missing_ok=True)
+
+    def compare(self) -> Comparison:
+        """Find out what has changed since the copy. A folder that the site cannot read counts as changed."""
+        stamps = _read_record(self.root / "stamps.json", Stamps)
+        if stamps is None or stamps.boot_id != read_boot_id():
+            stamps = Stamps()
+        comparison, waiting = Comparison(stamps), [(TOP, self.files.lstat())]
+        while waiting:
+            path, status = waiting.pop()
+            if not stat.S_ISDIR(status.st_mode):
+                if stamps.match(path, status):
+                    comparison.unchanged[path] = status
+                else:
+                    comparison.changed.append(path)
+            elif (children := self._list_uploaded_folder(path, status, stamps)) is None:
+                comparison.changed.append(path)
+            else:
+                comparison.folders[path] = status
+                waiting += children
+        return comparison
+
+    def _list_uploaded_folder(
+        self, path: str, status: os.stat_result, stamps: Stamps
+    ) -> list[tuple[str, os.stat_result]] | None:
+        """Return the content of a folder. None if it is the job's own, or has attributes that no copy would undo."""
+        with suppress(OSError):
+            if stamps.has_folder_at(path) and (
+                stamps.match(path, status)
+                or set(os.listxattr(self.files / path, follow_symlinks=False)) <= {"security.selinux"}
+            ):
+                return self.list_children(path)
+        return None
+
+    def list_children(self, folder: str) -> list[tuple[str, os.stat_result]]:
+        """Return what a folder has. Raise OSError."""
+        raise_if_stopping()
+        prefix, children = "" if folder == TOP else f"{folder}/", []
+        with os.scandir(self.files / folder) as entries:
+            for entry in entries:
+                try:
+                    children.append((prefix + entry.name, entry.stat(follow_symlinks=False)))
+                except FileNotFoundError:  # a running job has just deleted it
+                    continue
+        return children
+
+    def reset(self, entries: Sequence[BundleEntry] | None = None) -> Comparison:
+        """Delete what a job has changed, and what the next upload's `entries` lack. Return what is left.
+
+        No container may have the folder.
+        """
+        comparison = self.compare()
+        unwanted = set(comparison.changed)
+        if entries is not None:
+            is_folder = {os.fsdecode(entry.path): entry.type == FOLDER for entry in entries}
+            unwanted.update(path for path in comparison.unchanged if is_folder.get(path, True))
+            unwanted.update(path for path in comparison.folders if not is_folder.get(path))
+        if not unwanted:
+            return comparison
+        topmost = [path for path in unwanted if posixpath.dirname(path) not in unwanted]
+        if TOP in unwanted or not self._remove_paths(topmost):
+            _remove_tree(self.files)
+            self.files.mkdir()
+            return Comparison(Stamps())
+        return Comparison(
+            comparison.stamps,
+            {path: status for path, status in comparison.unchanged.items() if path not in unwanted},
+            {path: (self.files / path).lstat() for path in comparison.folders if path not in unwanted},
+        )
+
+    def _remove_paths(self, paths: Sequence[str]) -> bool:
+        """Delete files and folders, and return whether all are gone."""
+        left = [path for path in paths if not _remove_path(self.files / path)]
+        if 0 < len(left) <= REMOVED_AS_ROOT_MAX and os.geteuid():
+            with suppress(ExecutorError):
+                remove_paths_as_root(self.files, left)
+        return not any(os.path.lexists(self.files / path) for path in left)
+
+    def record_copy(self, before: Comparison, versions: Mapping[str, str], user: tuple[int, int]) -> None:
+        """Stamp the paths in `versions`, which the engine has just written, and keep the stamps of the others."""
+        paths = {path: before.stamps.paths[path] for path in (*before.unchanged, *before.folders)}
+        newest_ns = 0
+        for path, version in versions.items():
+            paths.pop(path, None)
+            with suppress(OSError):  # the site cannot enter its folder
+                status = os.lstat(f"{self.files}/{path}")
+                if status.st_ctime_ns % NS:  # whole seconds are too coarse to prove anything
+                    paths[path] = (status.st_ino, status.st_ctime_ns, version)
+                    newest_ns = max(newest_ns, status.st_ctime_ns)
+        top = self.files.lstat()
+        stamps = Stamps(read_boot_id(), user, (top.st_uid, top.st_gid), paths)
+        _write_record(self.root / "stamps.json", stamps)
+        # A change within the same tick would keep the ctime.
+        time.sleep(max(0, min(TICK_NS, newest_ns + TICK_NS - time.time_ns())) / NS)
+
+    def walk(
+        self, top: str, is_skipped: Callable[[str], bool] = lambda path: False
+    ) -> Iterator[tuple[str, os.stat_result | None]]:
+        """Yield a path and all below it, each folder first. A folder that the site may not read has no status."""
+        waiting = [(top, (self.files / top).lstat())]
+        while waiting:
+            path, status = waiting.pop()
+            if is_skipped(path):
+                continue
+            try:
+                waiting += self.list_children(path) if stat.S_ISDIR(status.st_mode) else ()
+            except (FileNotFoundError, NotADirectoryError):  # a running job has just deleted it
+                continue
+            except PermissionError:
+                yield path, None
+            else:
+                yield path, status
+
+    def measure_bytes(self) -> int:
+        """Return the size of all files, as the engine counts those of a container."""
+        sizes = {}
+        with suppress(OSError):  # as for a path that is too long
+            for _, status in self.walk(TOP):
+                if status is None:
+                    break
+                sizes[status.st_ino] = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
+            else:
+                return sum(sizes.values())
+        return measure_folder_as_root(self.files) if self.files.exists() else 0
+
+    def remove(self) -> None:
+        """Delete the copy. Raise ExecutorError if something is left."""
+        self.forget_origin()
+        _remove_tree(self.root)
+
+
+@dataclass(frozen=True, slots=True)
+class LentProject:
+    """The copy of a starting job: the `entries` that it must have, and what is `present` of them."""
+
+    folder: ProjectFolder
+    upload: ProjectUpload
+    entries: Sequence[BundleEntry]
+    present: Comparison
+
+    def add_mount(self, document: NewContainer) -> NewContainer:
+        """Return the document of a container that has the folder."""
+        host, source = document["HostConfig"], str(self.folder.files)
+        mount: NewMount = {"Type": "bind", "Source": source, "Target": self.upload.path, "ReadOnly": False}
+        return document | {
+            "Labels": document["Labels"] | {PROJECT: self.folder.root.name},
+            "HostConfig": host | {"Mounts": [mount, *host["Mounts"]]},
+        }
+
+    def update(self, inside: ContainerView, unpack: Callable[[Iterator[bytes]], object]) -> None:
+        """Bring the folder up to date. `unpack` gives an archive to the container that has it."""
+        versions = {
+            os.fsdecode(entry.path): _describe_version(entry, self.upload.resolve_owner(entry, inside.user))
+            for entry in self.entries
+        }
+        outdated = {path for path, version in versions.items() if not self.present.has_version(path, version)}
+        outdated |= {TOP, *filter(None, map(posixpath.dirname, outdated))}  # the copy changes their times
+        entries = [entry for path, entry in zip(versions, self.entries, strict=True) if path in outdated]
+        unpack(self.upload.stream_entries(entries, inside))
+        top_owner = self.upload.resolve_owner(self.entries[0], inside.user)
+        self.folder.record_copy(self.present, {path: versions[path] for path in outdated}, top_owner)
+
+
+def _describe_version(entry: BundleEntry, owner: tuple[int, int]) -> str:
+    """Return a text that begins with the type, and differs for another owner, mode, time or content."""
+    content = "".join(entry.chunks) or entry.to.hex()
+    return f"{entry.type} {owner[0]}:{owner[1]} {entry.mode} {entry.modified} {content}"
+
+
+def _remove_path(path: Path) -> bool:
+    try:
+        if stat.S_ISDIR(path.lstat().st_mode):
+            return not remove_folder(path)
+        path.unlink()
+    except OSError:
+        return False
+    return True
+
+
+def _remove_tree(folder: Path) -> None:
+    if remove_folder(folder):
+        remove_paths_as_root(folder.parent, [folder.name])
+
+
+def _read_record(path: Path, kind: type[Record]) -> Record | None:
+    try:
+        return kind(**json.loads(path.read_bytes()))
+    except (OSError, ValueError, TypeError):
+        return None
+
+
+def _write_record(path: Path, record: Origin | Stamps) -> None:
+    write_atomically(path, json.dumps({name: getattr(record, name) for name in record.__slots__}))
