@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
@@ -51,15 +51,23 @@ def upload_path(
     listings: Listings | None = None,
 ) -> ScannedBundle:
     """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
-    options = {"dated": dated, "owned": owned, "for_image": for_image}
-    scan = partial(scan_into_bundle, path, ignored=ignored, max_bytes=max_bytes, listings=listings, **options)
-    cache_file = locate_hash_cache(session.home, path, **options)
+    cache_file = locate_hash_cache(session.home, path, dated=dated, owned=owned, for_image=for_image)
     cache, sent = HashCache.load(cache_file), 0
     with session.output.track_transfer(f"uploading {name}") as progress:
         for scans_left in reversed(range(SCANS_MAX)):
             sender = ChunkUploader(session, progress, expects_new_chunks=bool(cache.uploaded))
             with sender:
-                scanned = scan(sender.add_chunk, cache=cache)
+                scanned = scan_into_bundle(
+                    path,
+                    sender.add_chunk,
+                    ignored=ignored,
+                    max_bytes=max_bytes,
+                    dated=dated,
+                    owned=owned,
+                    for_image=for_image,
+                    cache=cache,
+                    listings=listings,
+                )
             sent += sender.sent
             try:
                 retry_while_unreachable(partial(session.call, COMPLETE, {"Bundle": scanned.digest}))
@@ -79,8 +87,10 @@ def upload_path(
 
 
 def _fetch_missing_chunks(session: SiteSession, digests: Iterable[str]) -> Iterator[str]:
-    for batch in split_into_batches(digests, CHUNKS_PER_REQUEST_MAX):
-        yield from retry_while_unreachable(partial(session.call, MISSING, {"Parts": list(batch)}))["Missing"]
+    def ask(batch: Iterable[str]) -> list[str]:
+        return retry_while_unreachable(lambda: session.call(MISSING, {"Parts": list(batch)}))["Missing"]
+
+    return chain.from_iterable(map(ask, split_into_batches(digests, CHUNKS_PER_REQUEST_MAX)))
 
 
 def prepare_upload(

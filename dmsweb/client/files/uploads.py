@@ -143,9 +143,18 @@ class Uploads:
             owned = purpose is Purpose.COPY and sys.platform == "linux"
             try:
                 selection = self._select_files(path, purpose, dockerfile)
-                options = {"dated": not for_image, "owned": owned, "for_image": for_image}
-                cache = HashCache.load(locate_hash_cache(self._home, path, **options))
-                digest = scan_into_bundle(path, ignored=selection, cache=cache, **options).digest
+                dated = not for_image
+                cache_file = locate_hash_cache(
+                    self._home, path, dated=dated, owned=owned, for_image=for_image
+                )
+                digest = scan_into_bundle(
+                    path,
+                    ignored=selection,
+                    dated=dated,
+                    owned=owned,
+                    for_image=for_image,
+                    cache=HashCache.load(cache_file),
+                ).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
