@@ -27,10 +27,12 @@ from deployments.rules import states
 from deployments.rules.pins import load_pins
 from deployments.rules.ports import has_closed_port
 from deployments.rules.states import Desired, Interruption
+from deployments.services.timeline import PROGRESS_REPORT_S
 from deployments.statements.absences import SiteAgreementEnded
 from deployments.statements.requests import NoLongerWanted
 
 Status = Allocation.Status
+HASH_LENGTH = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +48,23 @@ class OutgoingJobReport:
 
         A progress bar changes all the time, so it does not count, and waits for the next regular report.
         """
+        return self._hash_without("progress_bar", "progress", "progress_kind") + self._hash_without(
+            "progress_bar"
+        )
+
+    def has_news(self, now: datetime) -> bool:
+        """Return whether it is worth sending. Right after a report, the text of a step would only hold up the next."""
+        digest, last_digest = self.digest, self.job.digest
+        is_recent = 0 <= now.timestamp() - self.job.sequence / 1e6 < PROGRESS_REPORT_S
+        return digest[:HASH_LENGTH] != last_digest[:HASH_LENGTH] if is_recent else digest != last_digest
+
+    def _hash_without(self, *fields: str) -> str:
         document = self.state.wire() | {"Sequence": 0}
         for instance in document["Allocations"]:
-            instance.pop("progress_bar", None)
+            for field in fields:
+                instance.pop(field, None)
         content = json.dumps(document, sort_keys=True)
-        return hashlib.sha256(content.encode()).hexdigest()
+        return hashlib.sha256(content.encode()).hexdigest()[:HASH_LENGTH]
 
 
 def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
@@ -133,11 +147,7 @@ def find_due_job_report(deployment_id: str, now: datetime) -> OutgoingJobReport 
         if deployment is None or job is None:
             return None
         report = _build_report(deployment, job)
-    if (
-        job.next_at > now
-        and job.digest
-        and (report.digest == job.digest or _is_only_provisioning(report.state))
-    ):
+    if job.next_at > now and job.digest and (not report.has_news(now) or _is_only_provisioning(report.state)):
         return None
     return report
 

@@ -11,6 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules.assignments import ProgressReport
 from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.models import Job
 from deployments.monitoring.progress.rules import ProgressBar
 from deployments.monitoring.progress.services import store_progress_bar
 from deployments.remote.services.reports import find_due_job_report
@@ -47,3 +48,19 @@ def test_step_of_a_start_is_reported_later_than_the_start(node, other, monkeypat
     store_instance_reports([ProgressReport(**build_attempt_fields(guest.row("main")), text="fetching files")])
     factories.started(guest.row("main"))
     assert delays_s == [timeline.PROGRESS_REPORT_S, 0]
+
+
+def test_step_right_after_a_report_does_not_hold_up_the_end(node, other) -> None:
+    guest = FakeOrchestrator(other, node, factories.make_ensemble({"main": factories.make_allocation()}))
+    guest.hold("main")
+    guest.wish("run", "main").send()
+    factories.started(guest.row("main"))
+    deployment_advance(guest.key)
+    guest.report()
+    Job.objects.update(next_at=timezone.now() + timedelta(hours=1))
+    soon = datetime.fromtimestamp(Job.objects.get().sequence / 1e6 + 0.01, UTC)
+    store_instance_reports([ProgressReport(**build_attempt_fields(guest.row("main")), text="storing")])
+    assert find_due_job_report(guest.key, soon) is None
+    assert find_due_job_report(guest.key, soon + timedelta(seconds=timeline.PROGRESS_REPORT_S))
+    factories.report_ended(guest.row("main"), "exit_code")
+    assert find_due_job_report(guest.key, soon)
