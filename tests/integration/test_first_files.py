@@ -97,6 +97,16 @@ def test_archive_with_a_large_file_has_what_the_container_saw(
         assert expected <= set(archive.getnames())
 
 
+def test_changes_are_read_without_the_large_results_beside_them(rig: Rig) -> None:
+    script = f"mkdir -p /work/out; echo > /work/log; head -c {LARGE_FILE_BYTES} /dev/zero > /work/out/large"
+    ended, _ = rig.run("sh", "-c", script)
+    if not HostPath.find(rig.docker._engine, rig.docker._require_container(ended.execution_id), "/work"):
+        pytest.skip("the site cannot open the files of a container")
+    _, chunks = rig.docker.open_changes(ended.execution_id, "/work", lambda path: path == b"out")
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
+        assert archive.getnames() == ["work", "work/log"]
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another user")
 @pytest.mark.usefixtures("docker_client")
 def test_site_without_root_fills_the_file_of_another_user(

@@ -228,9 +228,11 @@ def engine_bytes(monkeypatch):
     return counts
 
 
-@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize(
+    ("is_direct", "file_count"), [(True, 0), (True, inputs.KEPT_MIN_ENTRIES), (False, 0)]
+)
 def test_large_results_return_unchanged_with_and_without_the_engine(
-    node, docker_client, engine_bytes, monkeypatch, is_direct
+    node, docker_client, engine_bytes, monkeypatch, is_direct, file_count
 ):
     if not is_direct:
         monkeypatch.setattr(host_files.HostPath, "find", lambda *_: None)
@@ -245,7 +247,8 @@ def test_large_results_return_unchanged_with_and_without_the_engine(
         stat -c '%n %a %u:%g %Y' out out/sub out/*.pt out/sub/*; md5sum out/*.pt out/sub/*; readlink out/link
         stat -c '%z' out/*.pt >&2; exit 1"""
     owner = factories.make_owner()
-    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
+    files = [f"module{number}=" for number in range(file_count)]
+    deployment = factories.submit_ensemble(node, owner, build_job(owner, script, files=files))
 
     before = read_output(run_attempt(deployment))
     job = start(deployment, resume=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import posixpath
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from docker.errors import NotFound
 
@@ -21,12 +21,17 @@ from workers.storage.cache.folders import create_cache_folder
 CHUNK_BYTES = 2 << 20
 
 
-def open_container_archive(engine: Engine, document: Container, path: str) -> tuple[str, Generator[bytes]]:
-    """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
+def open_container_archive(
+    engine: Engine, document: Container, path: str, is_skipped: Callable[[bytes], bool] = lambda below: False
+) -> tuple[str, Generator[bytes]]:
+    """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`.
+
+    The archive may leave out the paths below it for which `is_skipped` is true.
+    """
     folder = str((document.get("Config") or {}).get("WorkingDir") or "/")
     absolute_path = posixpath.normpath(posixpath.join("/", folder, path))
     on_host = HostPath.find(engine, document, absolute_path)
-    if on_host and (packed := on_host.open_archive(posixpath.basename(absolute_path))):
+    if on_host and (packed := on_host.open_archive(posixpath.basename(absolute_path), is_skipped)):
         return absolute_path, packed
     if cache := find_cache_folder(document):
         create_cache_folder(cache)  # the engine mounts it also into a kept container, which has outlived it

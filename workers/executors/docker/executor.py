@@ -549,18 +549,22 @@ class DockerExecutor(BaseExecutor):
 
     def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder of the container as a tar archive, also of an ended one."""
+        return archive.open_container_archive(self._engine, self._require_container(execution_id), path)
+
+    def _require_container(self, execution_id: str) -> Container:
         document = self._find_container(execution_id)
         if document is None:
             raise ExecutorError(Cause.GONE, "the container no longer exists")
-        return archive.open_container_archive(self._engine, document, path)
+        return document
 
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
     ) -> tuple[str, Generator[bytes]]:
         """Return an archive of a folder. Only that of a kept project leaves the unchanged files out."""
-        document = self._find_container(execution_id)
-        changes = self.projects.open_changes(document, folder, is_skipped) if document else None
-        return (folder, changes) if changes else self.open_archive(execution_id, folder)
+        document = self._require_container(execution_id)
+        if changes := self.projects.open_changes(document, folder, is_skipped):
+            return folder, changes
+        return archive.open_container_archive(self._engine, document, folder, is_skipped)
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return the files of a kept project that are still the uploaded ones."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
@@ -81,19 +81,22 @@ class HostPath:
             return True
         return False
 
-    def open_archive(self, name: str) -> Generator[bytes] | None:
+    def open_archive(self, name: str, is_skipped: Callable[[bytes], bool]) -> Generator[bytes] | None:
         """Return an archive with `name` at its top; None if the image has a part of it, or the engine is quicker."""
         with suppress(OSError):
             is_in_image = any(os.path.lexists(layer / self.relative) for layer in self.layers_below)
             if not is_in_image and _is_worth_packing(self.folder / self.relative):
-                return self._pack(name)
+                return self._pack(name, is_skipped)
         return None
 
-    def _pack(self, name: str) -> Generator[bytes]:
+    def _pack(self, name: str, is_skipped: Callable[[bytes], bool]) -> Generator[bytes]:
+        def is_name_skipped(in_archive: str) -> bool:
+            return in_archive != name and is_skipped(os.fsencode(in_archive.partition("/")[2]))
+
         problems: list[str] = []
         try:
             with self._open_tree() as tree:
-                packer = Packer(tree, problems.append, report_special_files=False)
+                packer = Packer(tree, problems.append, report_special_files=False, is_skipped=is_name_skipped)
                 yield from packer.pack(tree.require_entry(self.relative), name)
         except (OSError, FileOperationError) as error:
             problems.append(str(error))

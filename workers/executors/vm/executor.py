@@ -126,6 +126,12 @@ class VmExecutor(DockerExecutor):
         """Raise ExecutorError: the files are on the guest's own disk."""
         raise ExecutorError(Cause.GONE, "a virtual machine keeps its files to itself: use SSH")
 
+    def open_changes(
+        self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
+    ) -> tuple[str, Generator[bytes]]:
+        """Raise ExecutorError, as for any other archive."""
+        return self.open_archive(execution_id, folder)
+
     def rescue_volumes(
         self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
     ) -> None:

@@ -85,7 +85,9 @@ class Packer:
         *,
         report_special_files: bool,
         writes: WriteDetector | None = None,
+        is_skipped: Callable[[str], bool] = lambda name: False,
     ) -> None:
+        self._is_skipped = is_skipped  # by the name in the archive
         self._writes = writes
         self._tree = tree
         self._leave_out = leave_out
@@ -103,6 +105,8 @@ class Packer:
                     waiting.pop()
                     continue
                 entry, path = next_entry
+                if self._is_skipped(path):
+                    continue
                 yield from self._pack_entry(entry, path)
                 if entry.kind == "folder" and entry.status and entry.status.st_dev not in self._tree.closed:
                     waiting.append(
