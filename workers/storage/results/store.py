@@ -72,12 +72,13 @@ class ResultsStore(BundleStore):
     @contextmanager
     def flush_meanwhile(self) -> Iterator[None]:
         """Let the disk work while a large version is written, so that `make_durable` has little left to wait for."""
-        is_done = threading.Event()
+        is_done, large_from = threading.Event(), self.size + FEW_CHUNKS * BUNDLE_CHUNK_BYTES
 
         def flush_until_done() -> None:
             while not is_done.wait(FLUSH_PAUSE_S):
                 with suppress(OSError):
-                    self._flush()
+                    if self.size > large_from:
+                        self._flush()
 
         threading.Thread(target=flush_until_done, name="results-flush", daemon=True).start()
         try:
