@@ -137,7 +137,9 @@ def test_start_is_refused_while_only_the_container_has_all_results(node, monkeyp
     assert Allocation.objects.get().held_bytes
 
 
-def test_changes_are_kept_and_corrected_uploads_replace_them(node):
+@pytest.mark.parametrize("kept_min_entries", [inputs.KEPT_MIN_ENTRIES, 0], ids=["copied", "kept"])
+def test_changes_are_kept_and_corrected_uploads_replace_them(node, monkeypatch, kept_min_entries):
+    monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", kept_min_entries)
     script = """cat config notes outputs/model 2>/dev/null; echo job >> config; echo job >> notes
         mkdir -p outputs __pycache__ env/lib; echo weights > outputs/model; ln -sf /work/outputs/model best
         touch __pycache__/a.pyc env/pyvenv.cfg env/lib/b.py; exit 1"""

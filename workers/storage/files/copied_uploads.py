@@ -16,6 +16,7 @@ from typing import Protocol, TypeVar
 
 from deployments.spec.formats.bundle import iter_chunk_sizes
 from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
+from node.workers.progress import ByteProgress, Reporter, ignore_progress
 from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, Mount
 from workers.storage.files.seeds import UidGid
 from workers.storage.files.store import BundleStore
@@ -44,6 +45,7 @@ class CopiedUpload:
     restored: Sequence[str] = ()
     # Without it, all chunks have been checked. With it, only those that are copied will be.
     fetcher: ChunkFetcher | None = None
+    report: Reporter = ignore_progress
 
     @property
     def bundle_folder(self) -> Path:
@@ -102,8 +104,9 @@ class CopiedUpload:
         return stream_bundle_archive(self.store, self.digest, destination, inside, entries, own=self.own)
 
     def _check_chunks(self, entries: Sequence[BundleEntry]) -> None:
+        progress = ByteProgress("checking files", self.report)
         for chunk, _ in iter_chunk_sizes(entries):
-            self.store.read(chunk)
+            progress.add(len(self.store.read(chunk)))
 
     def _locate(self, mount_point: str) -> tuple[bytes, ...]:
         """Return the path of a mount point inside the upload. It is empty if the mount point is not below `path`."""

@@ -164,7 +164,7 @@ def _prepare_copy(
     if request.cache and is_at_or_below(request.workload.working_directory, [place]):
         bundle = fetcher(partial(store.read_bundle, digest))
         if bundle.type == FOLDER and (bundle.entries >= KEPT_MIN_ENTRIES or bundle.size >= KEPT_MIN_BYTES):
-            return CopiedUpload(store, digest, place, own, restored, fetcher)
+            return CopiedUpload(store, digest, place, own, restored, fetcher, request.progress)
     fetcher(partial(store.verify, digest, request.progress))
     return CopiedUpload(store, digest, place, own, restored)
 
