@@ -15,6 +15,7 @@ from deployments.models import Allocation
 from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
 from deployments.rules.browsing import COPYING, READING, SEED, SYNCING
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.results.versions import load_recorded_results
 from node.models import Volume
 from node.selectors import local_node
@@ -87,6 +88,9 @@ class AllocationTerminals:
         if bool(volume.incoming_at) != (command.files == "receive"):
             state = "a copy that is not whole yet" if volume.incoming_at else "whole, and receives no copy"
             raise OpenFailedError("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
+        # The node mounts and deletes paths inside these, so a link there could lead it anywhere on the machine.
+        if volume.name in MANAGED_VOLUMES and _adds_files(command):
+            raise OpenFailedError("closed", f"only the site puts files into the volume {volume.name}")
         if is_node_elsewhere(volume.node):
             return open_remote_terminal(volume, command)
         if volume.copy_key or volume.renamed_from:  # its files may still be under another name

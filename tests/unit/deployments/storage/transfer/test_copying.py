@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from itertools import product
 
 import pytest
 from django.utils import timezone
@@ -16,6 +17,7 @@ from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Transfer
 from deployments.placement.quota.services import set_quota
 from deployments.rules.states import TransferState
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.incoming import prune_incoming_copies
 from deployments.storage.transfer.services import delete_transfer_source, start_transfer
 from deployments.storage.volume.remote import messages
@@ -189,6 +191,14 @@ def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
     with pytest.raises(OpenFailedError, match="receives no copy"):
         AllocationTerminals().open_volume(Volume.objects.get().pk, ExecCommand(files="receive", argv=("/",)))
     get_refusal("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
+
+
+def test_nobody_uploads_into_a_volume_that_the_site_fills(place: VolumeSite) -> None:
+    key = place.volume("data").pk
+    for name, work in product(MANAGED_VOLUMES, ("unpack", "upload")):
+        Volume.objects.update(name=name)
+        with pytest.raises(OpenFailedError, match="only the site puts files"):
+            AllocationTerminals().open_volume(key, ExecCommand(files=work, argv=("/",)))
 
 
 def test_operator_can_copy_another_persons_volume_but_not_replace_one(place: VolumeSite) -> None:
