@@ -400,6 +400,20 @@ def test_projects_share_no_bytecode_of_their_own(machine: Machine) -> None:
     assert list(machine.cache.glob("environments/*/bytecode/**/beta/__init__.*.pyc"))
 
 
+def test_new_environment_has_the_bytecode_of_unchanged_packages_only(machine: Machine) -> None:
+    machine.run({"requirements.txt": "alpha"}, "import alpha, beta")
+    publish_wheel(machine.index, "alpha", "2.0", requires=["beta"])
+    code = """
+import importlib.util, os
+print([name for name in ("alpha", "beta") if os.path.exists(importlib.util.find_spec(name).cached)])
+"""
+
+    assert machine.run({"requirements.txt": "alpha"}, code + SHOW_ALPHA)[1].splitlines() == [
+        "['beta']",
+        "2.0",
+    ]
+
+
 def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, user="1234")[1] == "1.0"
 

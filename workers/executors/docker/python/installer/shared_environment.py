@@ -9,6 +9,7 @@ import os
 import shutil
 import sys
 import sysconfig
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -16,7 +17,7 @@ from urllib.parse import unquote, urlsplit
 from deployments.spec.python.poetry import normalize_name
 from workers.executors.docker.python.installer.lock_files import install_lock_file
 from workers.executors.docker.python.installer.project import Project
-from workers.executors.docker.python.installer.protocol import Step
+from workers.executors.docker.python.installer.protocol import BYTECODE, Step
 from workers.executors.docker.python.installer.reporter import Reporter
 from workers.executors.docker.python.installer.resolution import Resolution, map_versions
 from workers.executors.docker.python.installer.uv import Uv, write_requirements
@@ -25,6 +26,8 @@ ENVIRONMENTS: Final = "environments"
 # This file is written last, so an environment that has it is complete.
 VERSIONS: Final = "versions.json"
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+# A new environment takes bytecode from this many others.
+BYTECODE_SOURCES: Final = 4
 OPENCV_WITH_WINDOWS: Final = ("opencv-python", "opencv-contrib-python")
 
 
@@ -99,9 +102,16 @@ class SharedEnvironment:
             install_lock_file(self._project, uv, self.folder)
         versions = self._list_versions()
         self._replace_opencv(uv, versions)
+        for other in self._list_recently_used()[:BYTECODE_SOURCES]:
+            _link_bytecode(other, self.folder)
         sync_file_system(self.folder)
         _write_durably(self.folder / VERSIONS, json.dumps(versions))
         begun.unlink()
+
+    def _list_recently_used(self) -> list[Path]:
+        """Return the complete environments of this cache, the last used one first."""
+        folders = [marker.parent for marker in self.folder.parent.glob(f"*/{VERSIONS}")]
+        return sorted(folders, key=os.path.getmtime, reverse=True)
 
     def _list_versions(self) -> dict[str, str]:
         folders = sorted(get_site_packages(self.folder).glob("*.dist-info"))
@@ -120,6 +130,22 @@ class SharedEnvironment:
         ]
         for requirement in requirements:  # one by one, because the later has all modules of the earlier
             uv.install(self.folder, "--reinstall", requirement)
+
+
+def _link_bytecode(source: Path, target: Path) -> None:
+    """Give an environment the bytecode that another has for the very same files, which uv has linked into both.
+
+    Otherwise, one more requirement would compile PyTorch again, which takes twice as long as its import.
+    """
+    for folder, subfolders, names in os.walk(source / BYTECODE):
+        relative = Path(folder).relative_to(source / BYTECODE)
+        subfolders[:] = [name for name in subfolders if (target / relative / name).is_dir()]
+        (target / BYTECODE / relative).mkdir(exist_ok=True)
+        for name in names:
+            module = relative / f"{name.partition('.')[0]}.py"
+            with suppress(OSError):  # the target lacks the module, or has its bytecode already
+                if name.endswith(".pyc") and (source / module).samefile(target / module):
+                    os.link(Path(folder, name), target / BYTECODE / relative / name)
 
 
 def _write_durably(path: Path, text: str) -> None:
