@@ -85,9 +85,9 @@ def test_new_account_gets_a_single_use_login_link(site: Site, eve: dict[str, Any
     assert lately
 
 
-def test_list_of_a_running_site_loads_no_django(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
-    done = site.cli("people", "list")
+def test_list_of_a_running_site_loads_no_django(site: Site) -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "dmsweb.cli", "people", "list", "--home", site.home]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert "admin" in done.stdout and "click" in done.stderr and "django.db" not in done.stderr
 
 

@@ -14,12 +14,13 @@ from capabilities.models import Identity
 from deployments.models import Allocation, ResultsVersion
 from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
 from deployments.spec.formats.results import AttemptResults
+from deployments.storage.results.incremental.services import record_fetched_paths
 from deployments.storage.results.versions import record_results
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.support.folders import write_files
 from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
-from workers.storage.results.store import ResultsStore
+from workers.storage.results.store import ResultsStore, open_version
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -95,3 +96,9 @@ def test_version_is_fetched_once_its_owner_has_all_that_the_job_wrote(job: Alloc
     assert report(job.owner, "/work/out", "/work/log") == (False, False)
     assert report(here.root, "/work") == (True, False)
     assert report(job.owner, "/work/out/model", "/work/logs") == (True, True)
+
+
+def test_download_of_all_places_is_noted_without_reading_the_list_of_files(job: Allocation) -> None:
+    reader = open_version(ResultsVersion.objects.get())
+    assert record_fetched_paths(reader, job.owner, ["/work"])
+    assert "entries" not in vars(reader)
