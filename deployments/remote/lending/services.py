@@ -17,7 +17,10 @@ from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Node
 from node.statements.settings import GpuReclaimed, LendingPaused, LendingResumed
-from node.wake import enqueue_on_commit
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
+
+# It starts the evicted jobs again.
+SWEEP_TASK = "workers.tasks.sites.sweep"
 
 
 @transaction.atomic
@@ -54,6 +57,7 @@ def resume_lending(by: Identity, now: datetime, *, node: Node | None = None) -> 
         if any(pause.covers(machine.pk) for pause in pauses):
             record_node_event(machine, "lending", LendingResumed(str(by)), actor=by.did)
             capacity_freed.send(sender=None, node_id=machine.pk)
+    enqueue_on_commit(SWEEP_TASK, queue=NETWORK_QUEUE)
 
 
 @transaction.atomic

@@ -8,6 +8,7 @@ from django.utils import timezone
 from deployments.engine import unattended
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
+from deployments.remote.lending import services as lending
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.reports import respond_with_job_report
@@ -22,6 +23,7 @@ from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.deployments.offline_sites import stay_on
 from tests.support.results import store_results
 from workers.runner.request import build_work_order
+from workers.tasks import sites
 
 __all__ = ["machine"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -64,6 +66,13 @@ def give_back(node):
 def sweep():
     for key in unattended.list_jobs_awaiting_resume():
         unattended.resume_evicted_job(key, timezone.now())
+
+
+def test_end_of_a_pause_starts_the_sweep_at_once(node, monkeypatch):
+    sent = []
+    monkeypatch.setattr(lending, "enqueue_on_commit", lambda task, queue: sent.append((task, queue)))
+    resume_lending(node.identity, timezone.now())
+    assert sent == [(sites.sweep.name, "network")]
 
 
 def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(node, guest):
