@@ -135,8 +135,8 @@ def _compare(
         (prompt_bar, f"{name}-prompt", ours.prompt_s, theirs.prompt_s),
     )
     return [
-        Result.at_most(bar, row, *times, "s") if bar else Result(row, *times, "s")
-        for bar, row, *times in rows
+        Result.at_most(bar, row, ours_s, theirs_s, "s") if bar else Result(row, ours_s, theirs_s, "s")
+        for bar, row, ours_s, theirs_s in rows
     ]
 
 
@@ -171,7 +171,7 @@ def _compare_first_runs(bench: LoopBench, laptop: HomeSite, figure: str) -> list
         # Both load their own code.
         time_dms_run(laptop, small)
         ray.time_run(small)
-        ways = {
+        ways: dict[str, Callable[[], Timing]] = {
             "dms": time_first_dms_run,
             "Ray": partial(ray.time_run, project, "pip", is_first=True),
             "Ray with uv": partial(ray.time_run, project, "uv", is_first=True),

@@ -53,7 +53,7 @@ def offer_machine(site: HomeSite, disk_mib: int) -> None:
         closing(docker.from_env(timeout=PATIENCE_S)) as source,
         closing(docker.DockerClient(f"unix://{site.machine.socket}", timeout=PATIENCE_S)) as target,
     ):
-        (image,) = target.images.load(source.images.get(IMAGE.build()).save())
+        (image,) = target.images.load(b"".join(source.images.get(IMAGE.build()).save()))
         image.tag(IMAGE.official)
     site.cli("machines", "onboard", "--disk", f"{disk_mib}MiB", "--no-gpu")
     site.cli("machines", "allow", "images", IMAGE.official)
