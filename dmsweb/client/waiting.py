@@ -94,8 +94,10 @@ def watch_site(
                 deadline = max(deadline, renewed_at() + timeout_s)
             if time.monotonic() > deadline:
                 return
-            # Also with live updates: one read then covers a burst of them.
-            sleep_before_next_poll(started_at, 0 if subscription.is_live else POLL_S)
+            if subscription.is_live:  # one read then covers a burst of updates
+                time.sleep(min(POLL_MAX_S, (time.monotonic() - started_at) / 100))
+            else:
+                sleep_before_next_poll(started_at)
             while not (wake_if() or time.monotonic() > deadline):
                 if subscription.wait_for_change(POLL_S):
                     break
@@ -144,9 +146,9 @@ def wait_until_settled(
     return document | {"timed_out": True}
 
 
-def sleep_before_next_poll(started_at: float, minimum_s: float = POLL_S) -> None:
+def sleep_before_next_poll(started_at: float) -> None:
     """Sleep until the next look: a thirtieth of the time since `started_at`. So a long wait costs the site little."""
-    time.sleep(min(POLL_MAX_S, max(minimum_s, (time.monotonic() - started_at) / 30)))
+    time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - started_at) / 30)))
 
 
 def fetch_services(session: SiteSession, deployment_id: str) -> list[answers.Allocation]:

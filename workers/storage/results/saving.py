@@ -37,6 +37,8 @@ logger = logging.getLogger(__name__)
 TRIES: Final = 3
 PAUSE_S: Final = 2.0
 CHECK_EVERY_S: Final = 1.0
+# Small results are stored before that. A report would take longer than they do.
+FIRST_REPORT_S: Final = 0.02
 # The engine sends the holes of a file as zeros, which could take days to skip.
 SKIPPED_MAX_BYTES: Final = 128 << 30
 PROBLEMS_NAMED_MAX: Final = 10
@@ -178,11 +180,11 @@ class ResultsCollector:
 
     def _stream_with_progress(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
-        reported_at, read_bytes = -CHECK_EVERY_S, 0
+        report_at, read_bytes = time.monotonic() + FIRST_REPORT_S, 0
         for chunk in chunks:
             raise_if_stopping()
-            if (now := time.monotonic()) - reported_at > CHECK_EVERY_S:
-                reported_at = now
+            if (now := time.monotonic()) >= report_at:
+                report_at = now + CHECK_EVERY_S
                 self._alive(f"storing its results: {format_byte_size(read_bytes)}")
             read_bytes += len(chunk)
             yield chunk

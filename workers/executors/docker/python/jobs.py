@@ -95,7 +95,8 @@ class PythonJobs:
                     request,
                     ExecutorError(Cause.INSTALL_FAILED, "the installation stands still", transient=True),
                 )
-            request.progress(progress)
+            # Each new text costs the site and its clients more than a start with cached packages takes.
+            request.progress(progress if poll >= POLLS_PER_INSPECTION else "")
             time.sleep(POLL_S)
         return report
 
