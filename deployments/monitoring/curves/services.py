@@ -77,6 +77,7 @@ def load_job_metrics(results: JobResults) -> JobMetrics:
         changed_at=next((file.changed_at for file in listing.files if file.path in paths), None),
         notes=notes,
         is_reading=is_reading,
+        has_read_failure=bool(failure),
     )
 
 

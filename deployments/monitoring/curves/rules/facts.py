@@ -43,6 +43,8 @@ class JobMetrics:
     changed_at: datetime | None
     notes: list[str]
     is_reading: bool
+    # A file could not be read this time, so a later request may give more.
+    has_read_failure: bool = False
 
 
 def combine_summaries(summaries: Mapping[MetricsFile, FileSummary]) -> tuple[list[Curve], list[str]]:
