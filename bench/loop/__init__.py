@@ -15,6 +15,8 @@ The ways of a figure run in turns, after a first run that sends the files and in
 between homes has 50 Mbit/s and a round trip of 40 ms. The goal there is against ssh with its defaults, which connects
 anew for each of the three commands. The rows `-shared-ssh` compare with one connection that stays open (ControlMaster).
 
+`ray job submit` shows a line long after the script has printed it, so `loop-ray-printed` goes by the script's clock.
+
 In `loop-first`, the script imports a model's class before its first line, so bytecode is paid for whenever it is
 compiled. The index is on the same machine, and the image is there already. Ray and the wheels are downloaded once, with
 the machine's settings for pip and uv, into the cache of the tests' programs.
@@ -150,7 +152,9 @@ def _compare_with_ray(bench: LoopBench, laptop: HomeSite, figure: str) -> list[R
     project = bench.provide_project("small")
     with start_ray(bench.wheels) as ray:
         ways = {"dms": partial(time_dms_run, laptop, project), "Ray": partial(ray.time_run, project)}
-        return _compare(figure, *_time_in_turns(ways), first_line_bar=RAY_BAR)
+        ours, theirs = _time_in_turns(ways)
+    printed = Result.at_most(RAY_BAR, f"{figure}-printed", ours.printed_s, theirs.printed_s, "s")
+    return [printed, *_compare(figure, ours, theirs, first_line_bar=RAY_BAR)]
 
 
 def _compare_first_runs(bench: LoopBench, laptop: HomeSite, figure: str) -> list[Result]:

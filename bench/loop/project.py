@@ -19,8 +19,8 @@ DATA_FILES, MODULES_PER_FOLDER, MODULE_BYTES = 8, 50, 4096
 PAUSE_S = 1
 TIMEOUT_S = 600
 SCRIPT = """{imports}
-print("edit {edit}", flush=True)
-import os
+import os, time
+print("edit {edit}", time.monotonic(), flush=True)
 os.makedirs("out", exist_ok=True)
 with open("out/result.txt", "w") as file:
     file.write("edit {edit}")
@@ -29,8 +29,9 @@ with open("out/result.txt", "w") as file:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """The seconds from Enter to the script's first line, and to the prompt."""
+    """The seconds from Enter until the script prints its first line, until that is on the screen, and to the prompt."""
 
+    printed_s: float
     first_line_s: float
     prompt_s: float
 
@@ -38,6 +39,7 @@ class Timing:
     def compute_median(cls, timings: Sequence[Timing]) -> Self:
         """Return the median of each time."""
         return cls(
+            statistics.median(timing.printed_s for timing in timings),
             statistics.median(timing.first_line_s for timing in timings),
             statistics.median(timing.prompt_s for timing in timings),
         )
@@ -73,7 +75,7 @@ class Project:
         time.sleep(PAUSE_S)
         edit = secrets.token_hex(4)
         (self.folder / "train.py").write_text(SCRIPT.format(imports=self.imports, edit=edit))
-        output, first_line_s = [], None
+        output, printed_s, first_line_s = [], 0.0, None
         started_at = time.monotonic()
         with subprocess.Popen(
             command,
@@ -89,6 +91,7 @@ class Project:
                 for line in process.stdout or ():
                     if first_line_s is None and f"edit {edit}" in line:
                         first_line_s = time.monotonic() - started_at
+                        printed_s = float(line.split()[-1]) - started_at
                     output.append(line)
             finally:
                 watchdog.cancel()
@@ -97,4 +100,4 @@ class Project:
             raise RuntimeError(f"{command} has ended with {process.returncode}:\n{''.join(output)}")
         if results and (results / "result.txt").read_text() != f"edit {edit}":
             raise RuntimeError(f"{command} has not brought back its result:\n{''.join(output)}")
-        return Timing(first_line_s, prompt_s)
+        return Timing(printed_s, first_line_s, prompt_s)
