@@ -353,20 +353,6 @@ def test_editable_project_is_built_again_only_if_it_must(machine: Machine, files
     assert "".join(outputs) == builds
 
 
-def test_local_package_is_built_again_in_a_folder_that_an_earlier_job_had(machine: Machine) -> None:
-    backend = """
-import os, shutil
-def build_wheel(folder, *_):
-    return os.path.basename(shutil.copy("tools-1-py3-none-any.whl", folder))
-"""
-    pyproject = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
-    files = {"requirements.txt": "./tools", "tools/pyproject.toml": pyproject, "tools/backend.py": backend}
-    (folder,) = machine.build_request(files).mounts
-    for word in ("old", "new"):
-        write_wheel(folder.source / "tools", "tools", "1", files={"tools.py": f"print('{word}')"})
-        assert machine.run(files, "import tools", mounts=(folder,))[1] == word
-
-
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:
     pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
     for word in ("old", "new"):

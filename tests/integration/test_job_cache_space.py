@@ -96,3 +96,14 @@ def test_waiting_copy_of_a_project_gives_way_to_a_running_job(site: SteppedSite)
 
     assert [check_disk(deployment), check_disk(deployment)] == [False, False]
     assert not copy.exists() and list_cached_files() == ["new.bin"]
+
+
+def test_job_cannot_put_off_its_end_by_shrinking_its_cache(
+    site: SteppedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deployment = start_job(site, f"{download('new.bin')}; {WAIT}")
+    site.until(lambda: list_cached_files() == ["new.bin"], "the download")
+    Onboarding.objects.update(disk_bytes=10 * MIB)
+    monkeypatch.setattr("workers.runner.free_disk.reclaim_project_space", lambda *_: True)
+
+    assert [check_disk(deployment), check_disk(deployment)] == [False, True]

@@ -10,6 +10,7 @@ import tarfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from deployments.rules.browsing import SCAN
 from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
+from workers.executors.docker.projects import changes as project_changes
 from workers.executors.docker.projects import folder as project_folder
 from workers.executors.order import ContainerView, ExecutionRequest, Mount
 from workers.storage.browse.scanner import ScanRequest, compute_signature
@@ -116,6 +118,36 @@ def test_run_copies_and_reads_back_only_what_has_changed(rig: Rig, project: Proj
     assert project.list_kept_files() == ALL - {"data/a"}
     assert project.run("cat data/a; ls").split() == ["data/a", "data", "src", "train.sh"]
     assert project.sent == {"data/a"}
+
+
+def test_build_files_are_always_new_so_that_uv_builds_todays_sources(project: Project) -> None:
+    (project.folder / "src" / "pyproject.toml").touch()
+    project.run()
+    project.run()
+    assert project.sent == {"src/pyproject.toml"}
+
+
+def test_measuring_follows_no_folder_that_the_job_has_replaced_with_a_link(tmp_path: Path) -> None:
+    folder = project_folder.ProjectFolder(tmp_path)
+    for path in ("files/out/deep", "machine/deep/private"):
+        (tmp_path / path).mkdir(parents=True)
+    walk = folder.walk(project_folder.TOP)
+    assert [next(walk)[0], next(walk)[0]] == [project_folder.TOP, "out"]
+
+    (folder.files / "out").rename(tmp_path / "moved")
+    (folder.files / "out").symlink_to(tmp_path / "machine")
+
+    assert list(walk) == []
+
+
+@pytest.mark.parametrize("script", ["touch 1 2 3 4 5 6", "mkdir a b; touch a/1 a/2 a/3 b/1 b/2 b/3"])
+def test_engine_reads_more_changes_than_the_site_holds_in_memory(
+    rig: Rig, project: Project, monkeypatch: pytest.MonkeyPatch, script: str
+) -> None:
+    for module in (project_folder, project_changes):
+        monkeypatch.setattr(module, "LISTED_MAX", 5)
+    execution_id = project.finish(project.request(script))
+    assert rig.docker.open_changes(execution_id, "/work", lambda path: False) is None
 
 
 def test_snapshot_need_not_read_unchanged_files(rig: Rig, project: Project) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
+from uuid import UUID
 
 from django.core.cache import cache
 
@@ -45,6 +46,8 @@ logger = logging.getLogger(__name__)
 MEASUREMENT_KEPT_S: Final = 86_400
 DU_OUTPUT_MAX_BYTES: Final = 64 << 10
 _DU_TOTAL: Final = re.compile(rb"^([0-9]{1,15})\ttotal$", re.MULTILINE)
+# The nodes whose last check has decided nothing. Two in a row never do, because a job could make its cache shrink.
+_postponed_nodes: set[UUID] = set()
 
 
 def enforce_free_disk(node: Node, used: Mapping[Allocation, int]) -> set[Allocation]:
@@ -79,7 +82,10 @@ def _end_jobs_without_space(
         if choose_jobs_to_stop(uses.values(), pools) and reclaim_space():
             disk = measure_real_disk()
             pools = measure_disk_pools(node, uses, disk)
-    if choose_jobs_to_stop(uses.values(), pools) and reclaim_project_space(node, caches):
+    may_postpone = node.pk not in _postponed_nodes
+    _postponed_nodes.discard(node.pk)
+    if may_postpone and choose_jobs_to_stop(uses.values(), pools) and reclaim_project_space(node, caches):
+        _postponed_nodes.add(node.pk)
         return set()  # `uses` still includes that space, so the next check decides
     exhausted = {
         use: pool

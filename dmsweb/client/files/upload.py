@@ -115,7 +115,7 @@ def upload_or_fetch_folder(
         str(upload.folder),
         ignored=upload.selection,
         dated=True,
-        listings=upload.listings,
+        listings=upload.recent_listings,
     )
     return scanned.digest, scanned.bundle.size
 

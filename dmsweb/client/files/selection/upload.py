@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -33,6 +34,7 @@ from node.machine.rules.quantities import format_byte_size
 from workers.storage.browse.tree import format_file_name
 
 LARGEST_NAMED_MAX = 3
+LISTINGS_VALID_S = 0.5
 TOO_LARGE_HINT = (
     f"name what is not needed in .dmsignore, and bring large data into a volume with {DMS} volumes sync"
 )
@@ -64,6 +66,12 @@ class SelectedUpload:
     options: UploadOptions
     # The selection has listed these folders. The upload takes them out.
     listings: Listings = field(default_factory=dict)
+    selected_at: float = field(default_factory=time.monotonic)
+
+    @property
+    def recent_listings(self) -> Listings:
+        """The listings, unless the person has had time to edit more, as during the question about the price."""
+        return self.listings if time.monotonic() - self.selected_at < LISTINGS_VALID_S else {}
 
     def explain_missing_paths(self, output: str) -> str:
         """Return how to send what a failed job's last output names; empty if all of that has travelled."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import mmap
 import os
 import shutil
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -106,6 +108,19 @@ def test_edit_during_the_scan_is_in_the_next_upload(laptop: Laptop, name: str) -
     assert laptop.upload() == laptop.read_files()
 
 
+def test_edit_during_the_question_about_the_price_is_uploaded(laptop: Laptop) -> None:
+    (laptop.folder / "config").write_text("old")
+    laptop.upload()
+    selected = select_upload(laptop.site, laptop.folder, UploadOptions())
+    (laptop.folder / "config").write_text("new")
+
+    digest, _ = uploading.upload_or_fetch_folder(
+        laptop.site, replace(selected, selected_at=selected.selected_at - 5)
+    )
+
+    assert laptop.site.store.file(digest, "config", 10) == b"new"
+
+
 def test_writes_through_mmap_are_uploaded(laptop: Laptop) -> None:
     with (laptop.folder / "large").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
         for text in (b"first", b"again"):  # the second write to a page changes no time
@@ -137,7 +152,7 @@ def test_file_that_is_deleted_or_becomes_a_link_after_the_selection_is_not_sent(
     (laptop.folder / "8.txt").unlink()
     (laptop.folder / "8.txt").symlink_to(__file__)
     with pytest.raises(Refusal, match=r"8\.txt"):
-        uploading.upload_or_fetch_folder(site, uploads[1])
+        uploading.upload_or_fetch_folder(site, replace(uploads[1], selected_at=math.inf))
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import posixpath
 import stat
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
+from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -21,7 +23,7 @@ from deployments.spec.formats.archives import (
     open_chunk_stream,
 )
 from deployments.spec.formats.entries import FILE, FOLDER, LINK, MODE_MAX, BundleEntry, format_mtime
-from workers.executors.docker.projects.folder import TOP, Comparison, ProjectFolder
+from workers.executors.docker.projects.folder import LISTED_MAX, TOP, Comparison, ProjectFolder
 
 # Each path that the engine has to read costs a call. For more, it reads the whole folder.
 ENGINE_READS_MAX: Final = 32
@@ -58,7 +60,9 @@ def _list_changes(
     for top in comparison.changed:
         for above in map(str, reversed(PurePosixPath(top).parents)):
             changes[above] = comparison.folders[above]
-        changes.update(folder.walk(top, is_skipped))
+        changes.update(islice(folder.walk(top, is_skipped), LISTED_MAX + 1))
+        if len(changes) > LISTED_MAX:
+            raise OSError(errno.E2BIG, "too many files")
     listed: dict[str, os.stat_result | None] = {}
     for path, status in changes.items():
         if path == TOP or listed.get(posixpath.dirname(path) or TOP):  # else it comes with its folder

@@ -11,13 +11,14 @@ a site that is not root cannot give them their owner.
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import posixpath
 import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
@@ -27,6 +28,7 @@ from deployments.spec.formats.entries import FOLDER, NS, ROOT, BundleEntry
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import LABEL, ExecutorError
 from workers.executors.docker.folders import measure_folder_as_root, remove_paths_as_root
+from workers.executors.docker.python.installer.protocol import BUILD_FILES
 from workers.executors.docker.rules.documents import NewContainer, NewMount
 from workers.executors.order import ContainerView, ProjectUpload
 from workers.executors.process.shim import read_boot_id
@@ -39,6 +41,8 @@ TOP: Final = os.fsdecode(ROOT)
 TICK_NS: Final = 10_000_000
 # So many of the longest paths fit into one command line.
 REMOVED_AS_ROOT_MAX: Final = 400
+# A job decides how many files it creates, so no more than this are held in memory. The engine streams any number.
+LISTED_MAX: Final = 200_000
 Record = TypeVar("Record")
 
 
@@ -131,6 +135,8 @@ class ProjectFolder:
             else:
                 comparison.folders[path] = status
                 waiting += children
+            if len(comparison.changed) > LISTED_MAX:
+                return Comparison(stamps, changed=[TOP])
         return comparison
 
     def _list_uploaded_folder(
@@ -142,19 +148,24 @@ class ProjectFolder:
                 stamps.match(path, status)
                 or set(os.listxattr(self.files / path, follow_symlinks=False)) <= {"security.selinux"}
             ):
-                return self.list_children(path)
+                return self._list_children(path, status)
         return None
 
-    def list_children(self, folder: str) -> list[tuple[str, os.stat_result]]:
-        """Return what a folder has. Raise OSError."""
+    def _list_children(self, folder: str, status: os.stat_result) -> list[tuple[str, os.stat_result]]:
+        """Return the content of the folder that had this status. Raise OSError."""
         raise_if_stopping()
         prefix, children = "" if folder == TOP else f"{folder}/", []
-        with os.scandir(self.files / folder) as entries:
-            for entry in entries:
-                try:
+        with ExitStack() as stack:
+            handle = os.open(self.files / folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+            stack.callback(os.close, handle)
+            # A running job can replace a folder above it with a link to any place of the machine.
+            if not os.path.samestat(os.fstat(handle), status):
+                raise FileNotFoundError(folder)
+            for entry in stack.enter_context(os.scandir(handle)):
+                with suppress(FileNotFoundError):  # a running job has just deleted it
                     children.append((prefix + entry.name, entry.stat(follow_symlinks=False)))
-                except FileNotFoundError:  # a running job has just deleted it
-                    continue
+                if len(children) > LISTED_MAX:
+                    raise OSError(errno.E2BIG, "too many files")
         return children
 
     def reset(self, entries: Sequence[BundleEntry] | None = None) -> Comparison:
@@ -216,7 +227,7 @@ class ProjectFolder:
             if is_skipped(path):
                 continue
             try:
-                waiting += self.list_children(path) if stat.S_ISDIR(status.st_mode) else ()
+                waiting += self._list_children(path, status) if stat.S_ISDIR(status.st_mode) else ()
             except (FileNotFoundError, NotADirectoryError):  # a running job has just deleted it
                 continue
             except PermissionError:
@@ -226,15 +237,21 @@ class ProjectFolder:
 
     def measure_bytes(self) -> int:
         """Return the size of all files, as the engine counts those of a container."""
-        sizes = {}
-        with suppress(OSError):  # as for a path that is too long
+        size_bytes, linked, is_whole = 0, set[int](), True
+        try:
             for _, status in self.walk(TOP):
                 if status is None:
-                    break
-                sizes[status.st_ino] = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
-            else:
-                return sum(sizes.values())
-        return measure_folder_as_root(self.files) if self.files.exists() else 0
+                    is_whole = False
+                elif not stat.S_ISDIR(status.st_mode) and status.st_ino not in linked:
+                    size_bytes += status.st_size
+                    if status.st_nlink > 1 and len(linked) < LISTED_MAX:
+                        linked.add(status.st_ino)
+        except OSError:  # as for a path that is too long
+            is_whole = not self.files.exists()
+        if not is_whole:
+            with suppress(ExecutorError):  # the part that is known still counts
+                return measure_folder_as_root(self.files)
+        return size_bytes
 
     def remove(self) -> None:
         """Delete the copy. Raise ExecutorError if something is left."""
@@ -267,6 +284,7 @@ class LentProject:
             for entry in self.entries
         }
         outdated = {path for path, version in versions.items() if not self.present.has_version(path, version)}
+        outdated |= {path for path in versions if path.rpartition("/")[2] in BUILD_FILES}
         outdated |= {TOP, *filter(None, map(posixpath.dirname, outdated))}  # the copy changes their times
         entries = [entry for path, entry in zip(versions, self.entries, strict=True) if path in outdated]
         unpack(self.upload.stream_entries(entries, inside))

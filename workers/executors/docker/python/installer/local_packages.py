@@ -10,13 +10,18 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
-from workers.executors.docker.python.installer.protocol import JOB_ENVIRONMENT, Failure, InstallError
+from workers.executors.docker.python.installer.protocol import (
+    BUILD_FILES,
+    JOB_ENVIRONMENT,
+    Failure,
+    InstallError,
+)
 from workers.executors.docker.python.installer.shared_environment import (
     compute_cache_key,
     get_site_packages,
@@ -24,7 +29,6 @@ from workers.executors.docker.python.installer.shared_environment import (
 )
 from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
 
-BUILD_FILES: Final = ("pyproject.toml", "setup.py", "setup.cfg")
 EDITABLES: Final = "editables"
 # The clock of files lags behind `time.time` by up to one tick of the kernel.
 CLOCK_TICK_S: Final = 0.01
@@ -37,16 +41,16 @@ _TRACEBACK: Final = r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*"
 
 def install_local_packages(uv: Uv, requirements: Sequence[str], shared: Path) -> None:
     """Install packages into the job's environment, which lies over the `shared` one."""
-    build_files = [file.read_text(errors="replace") for file in list_build_files(uv.project, requirements)]
+    build_files = [file.read_text(errors="replace") for file in _list_build_files(uv.project, requirements)]
     kept = shared / EDITABLES / compute_cache_key(str(uv.project), requirements, build_files)
     if kept.exists():
         shutil.copytree(kept, JOB_ENVIRONMENT, dirs_exist_ok=True)
         return
-    before, began_at = set(iter_files(JOB_ENVIRONMENT)), time.time() - CLOCK_TICK_S
+    before, began_at = set(_iter_files(JOB_ENVIRONMENT)), time.time() - CLOCK_TICK_S
     _build_and_install(uv, requirements)
     is_editable = all(text.startswith("-e ") for text in requirements)
     if is_editable and _has_only_pointers() and not _has_new_files(uv.project, began_at):
-        _keep_files(set(iter_files(JOB_ENVIRONMENT)) - before, kept)
+        _keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, kept)
 
 
 def try_install_project(uv: Uv, shared: Path) -> str:
@@ -60,21 +64,10 @@ def try_install_project(uv: Uv, shared: Path) -> str:
     return ""
 
 
-def list_build_files(project: Path, requirements: Sequence[str]) -> list[Path]:
+def _list_build_files(project: Path, requirements: Sequence[str]) -> list[Path]:
     """Return the files that say how these local requirements are built."""
     folders = (project / unquote(re.sub(f"^{_FOLDER}$", r"\1", text)) for text in requirements)
     return [folder / name for folder in folders for name in BUILD_FILES if (folder / name).is_file()]
-
-
-def outdate_builds(files: Iterable[Path]) -> None:
-    """Make uv forget what it has built with these files. The next job may get this folder with other sources.
-
-    uv takes a build from its cache while the ctime of the build files is the same.
-    """
-    for file in files:
-        if file.name in BUILD_FILES:
-            with suppress(OSError):
-                file.chmod(file.stat().st_mode)
 
 
 def _build_and_install(uv: Uv, requirements: Sequence[str]) -> None:
@@ -96,13 +89,12 @@ def _has_new_files(project: Path, since: float) -> bool:
     """Say whether the build has written something that the job needs, such as an extension or a version file."""
     return any(
         file.lstat().st_ctime >= since
-        for file in iter_files(project)
+        for file in _iter_files(project)
         if not file.parent.name.endswith((".egg-info", "__pycache__"))
     )
 
 
-def iter_files(folder: Path) -> Iterator[Path]:
-    """Yield all files in and below a folder."""
+def _iter_files(folder: Path) -> Iterator[Path]:
     return (Path(parent, name) for parent, _, names in os.walk(folder) for name in names)
 
 

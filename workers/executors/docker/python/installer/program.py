@@ -50,11 +50,9 @@ PASSWORD_IN_URL: Final = re.compile(r"://[^/\s]*@")
 
 def main(command: list[str]) -> NoReturn:
     """Start the command, or exit with the code of a `Failure`."""
-    order = take_order()
     try:
-        prepare_environment(order, command)
+        prepare_environment(take_order(), command)
     except InstallError as error:
-        local_packages.outdate_builds(local_packages.iter_files(Path(order.project)))
         fail(error, error.failure)
     except OSError as error:
         fail(error, Failure.DISK_FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else Failure.REFUSED)
@@ -91,7 +89,6 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
         local_packages.install_local_packages(uv, local_requirements, shared.folder)
     if project.is_installable and (message := local_packages.try_install_project(uv, shared.folder)):
         print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
-    local_packages.outdate_builds(local_packages.list_build_files(project.folder, [".", *local_requirements]))
     bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))
     if not shutil.which(command[0]):
