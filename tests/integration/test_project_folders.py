@@ -147,7 +147,9 @@ def test_engine_reads_more_changes_than_the_site_holds_in_memory(
     for module in (project_folder, project_changes):
         monkeypatch.setattr(module, "LISTED_MAX", 5)
     execution_id = project.finish(project.request(script))
-    assert rig.docker.open_changes(execution_id, "/work", lambda path: False) is None
+    _, chunks = rig.docker.open_changes(execution_id, "/work", lambda path: False)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+        assert sum(item.isfile() for item in tar) == len(ALL) + 6
 
 
 def test_snapshot_need_not_read_unchanged_files(rig: Rig, project: Project) -> None:
