@@ -33,6 +33,7 @@ from deployments.models import (
     HookCall,
     JobShell,
     LendingPause,
+    MetricsSummary,
     OwnMachinesRule,
     QueueGroup,
     Quota,
@@ -459,6 +460,15 @@ class ResultsVersionAdmin(ReadOnlyAdmin):
 
     list_display = ["allocation_id", "attempt", "is_final", "taken_at", "size_bytes", "fetched_at"]
     search_fields = ["allocation__id", "digest"]
+
+
+@admin.register(MetricsSummary)
+class MetricsSummaryAdmin(ReadOnlyAdmin):
+    """The figures that comparisons have read from stored results. They need the right to read the job's files."""
+
+    list_display = ["version_id", "revision"]
+    search_fields = ["version__allocation__id"]
+    exclude = ["figures", "notes", "curves"]
 
 
 @admin.register(AllocationAttempt)

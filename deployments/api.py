@@ -33,6 +33,7 @@ from deployments.monitoring.periods.selectors import load_job_periods
 from deployments.monitoring.progress.selectors import JobProgress, Progress, load_job_progress
 from deployments.operations.change.api import UpdateSerializer
 from deployments.operations.change.selectors import UPDATE, find_active_update
+from deployments.pages.comparison.namesakes import describe_namesakes
 from deployments.pages.listing import derive_listed_state, load_lost_parts
 from deployments.placement.price.services import sum_hourly_price
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
@@ -119,6 +120,18 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     progress = serializers.SerializerMethodField(
         help_text="The newest progress bar of a job. Null without one, or without the right to read the logs."
     )
+    differences = serializers.SerializerMethodField(
+        help_text="The arguments and variables that tell a job from those of the same name on this page of a list."
+    )
+
+    def get_differences(self, row: Deployment) -> str:
+        """Return what tells the job from its namesakes, such as `LR=0.01`."""
+        return self._differences_by_deployment.get(row.pk, "")
+
+    @cached_property
+    def _differences_by_deployment(self) -> dict[str, str]:
+        rows: list[Deployment] = getattr(self.parent, "instance", None) or []
+        return describe_namesakes(get_caller_identity(self.context["request"]), rows)
 
     @schema_from_return_type
     def get_progress(self, row: Deployment) -> Progress | None:
@@ -268,6 +281,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "ports",
             "only_tasks",
             "progress",
+            "differences",
             "attempt",
             "metadata",
             "awaits",

@@ -58,6 +58,11 @@ RULES: list[RetentionRule] = [
         why="results stay until they are downloaded, and then for this long; of a running job, the last two copies",
         by=prune_results_copies,
     ),
+    CascadeRule(
+        model="deployments.MetricsSummary",
+        why="one for each version of results that was compared, until its files are deleted",
+        parent="deployments.ResultsVersion",
+    ),
     MaxCountRule(
         model="deployments.BidRequest",
         why="the newest bidding rounds of each deployment are kept, and those that set the price of running work",

@@ -12,6 +12,7 @@ from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.move_view import deployment_move
+from deployments.pages.comparison.views import best_tasks_card, comparison_page
 from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
 from deployments.pages.form.folder_selection import select_folder_files
@@ -46,7 +47,9 @@ urlpatterns = [
     path("new/apps/", gallery.gallery, name="template-gallery"),
     path("new/apps/<str:catalogue>/<str:name>", gallery.logo, name="template-logo"),
     path("templates/", template_add, name="template-add"),
+    path("compare/", comparison_page, name="comparison"),
     *OF_ARRAYS,
+    path("arrays/<array:array>/best/", best_tasks_card, name="array-best"),
     *SELECTION_ROUTES,
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),

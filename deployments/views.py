@@ -14,6 +14,7 @@ from deployments.lifecycle.allocation.empty_starts import list_jobs_starting_emp
 from deployments.models import Deployment
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.allowances import grant_posted_allowances
+from deployments.pages.comparison.namesakes import describe_namesake_rows
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
 from deployments.pages.schedules import list_schedule_lines
 from deployments.placement.consent.rules import CONSENT_NEEDED
@@ -49,6 +50,7 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
         "listing": listing,
         "row_actions": row_actions,
         "job_progress": load_row_progress(identity, listing.rows),
+        "differences": describe_namesake_rows(identity, listing.rows),
         "selects": any(actions.selectable for actions in row_actions.values()),
         "schedules": schedules,
         "more_schedules": more_schedules,

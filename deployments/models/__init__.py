@@ -37,6 +37,7 @@ from deployments.models.remote import Job, Part
 from deployments.models.sharing import Sharing
 from deployments.models.shell import JobShell
 from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
+from deployments.models.storage.metrics_summary import MetricsSummary
 from deployments.models.storage.results_version import ResultsVersion
 from deployments.models.storage.secret import AllocationSecrets, Secret
 from deployments.models.storage.transfer import Transfer, VolumeBackup
@@ -85,6 +86,7 @@ __all__ = [
     "Job",
     "JobShell",
     "LendingPause",
+    "MetricsSummary",
     "OwnMachinesRule",
     "Part",
     "PriceLimit",

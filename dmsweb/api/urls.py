@@ -13,6 +13,7 @@ from deployments.entry.api.volumes import VolumeViewSet
 from deployments.operations.array.api import ArrayViewSet
 from deployments.operations.change.api import VersionViewSet
 from deployments.operations.schedule.api import ScheduleViewSet
+from deployments.pages.comparison.api import ComparisonView
 from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
 from deployments.storage.dataset.api import DatasetViewSet
@@ -91,6 +92,7 @@ v1 = [
     path("login/begin", LoginBeginView.as_view(), name="login-begin"),
     path("login/claim", LoginClaimView.as_view(), name="login-claim"),
     path("me/", MeView.as_view(), name="me"),
+    path("comparison/", ComparisonView.as_view(), name="comparison"),
     *router.urls,
     # All other paths below /api/v1/ are behaviors, or do not exist.
     path("<path:path>", BehaviorView.as_view(), name="behavior"),

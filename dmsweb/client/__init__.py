@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from dmsweb.client.arguments import Dependency
     from dmsweb.client.callbacks import Progress
     from dmsweb.client.client import Client, RunOptions
+    from dmsweb.client.comparison import Comparison
     from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout
     from dmsweb.client.job import Job
     from dmsweb.client.job_array import JobArray, Task
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Client",
+    "Comparison",
     "Dependency",
     "GpuGroup",
     "InvalidArgument",
@@ -44,6 +46,7 @@ __all__ = [
 # Every command imports this package, so a name is loaded only when a program asks for it.
 _MODULES = {
     "Client": "dmsweb.client.client",
+    "Comparison": "dmsweb.client.comparison",
     "Dependency": "dmsweb.client.arguments",
     "GpuGroup": "dmsweb.client.machines",
     "InvalidArgument": "dmsweb.client.errors",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import os
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal, NoReturn, Self, TypedDict, Unpack, overload
@@ -18,6 +19,7 @@ from dmsweb.client.api_session import ApiSession
 from dmsweb.client.arguments import Awaited, Command, Duration, Grid, StrPath, list_texts
 from dmsweb.client.arrays import build_array_fields, fetch_array_info
 from dmsweb.client.callbacks import CallbackReporter, Progress
+from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
 from dmsweb.client.files.selection.download_history import record_project
@@ -374,6 +376,25 @@ class Client:
         if not include_ended:
             filters["status__in"] = ",".join(sorted(UNFINISHED))
         return [Job(self._session, row["id"], row) for row in self._session.pages("/deployments/", **filters)]
+
+    @add_hints_to_refusals()
+    def compare(
+        self,
+        *runs: Job | JobArray | str,
+        folder: StrPath = ".",
+        sort: str = "",
+        goal: Goal | None = None,
+        curves: bool = False,
+    ) -> Comparison:
+        """Compare jobs and the tasks of arrays, or else all runs of the project in `folder`.
+
+        They are sorted by the metric `sort`, whose `goal` follows from a usual name. Omissions cause warnings.
+        """
+        keys = [run if isinstance(run, str) else run.id for run in runs]
+        comparison = fetch_comparison(self._session, keys, folder=folder, sort=sort, goal=goal, curves=curves)
+        for note in comparison.document["notes"]:
+            warnings.warn(note, stacklevel=3)
+        return comparison
 
     @add_hints_to_refusals()
     def machines(self) -> builtins.list[Machine]:

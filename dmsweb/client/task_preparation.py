@@ -8,12 +8,13 @@ from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE, is_older_release
+from deployments.spec.ensemble.job_defaults import RUN_FOLDER
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.rerun.previous_job import PreviousJob, RunIdentity, find_job_to_continue
+from dmsweb.client.rerun.previous_job import PreviousJob, RunIdentity, encode_folder, find_job_to_continue
 from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
@@ -117,6 +118,8 @@ def prepare_task(
             )
             hint = "leave out --after to continue it, or add --no-resume to start over"
             raise Refusal("job_unfinished", detail, status=409, hint=hint)
+    if isinstance(inputs.folder, Path):  # `compare` finds the runs of a project by it, also those of a sweep
+        task = replace(task, metadata={**task.metadata, RUN_FOLDER: encode_folder(inputs.folder)})
     if inputs.folder is not None:
         selection = task.build_upload_options(inputs.include)
         upload = prepare_upload(

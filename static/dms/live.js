@@ -91,6 +91,8 @@ function morph(url, fresh) {
     if (addressOf(element) !== url) continue;
     const next = fresh.getElementById(element.id);
     if (!next) continue;
+    // The site has more to read than one request has time for.
+    if ("liveAgain" in next.dataset) setTimeout(refresh, AGAIN_MS, url);
     if (next.dataset.say && next.dataset.say !== element.dataset.say) {
       document.getElementById("said").textContent = next.dataset.say;
     }

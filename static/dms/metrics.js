@@ -1,21 +1,5 @@
-// Draws the curves of the card Metrics with uPlot. live.js fetches the card, and each morph removes the old charts.
-const plots = new Map();
-const positionFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
-
-function formatValue(value, digits) {
-  const magnitude = Math.abs(value);
-  if (magnitude >= 1e9 || (magnitude > 0 && magnitude < 1e-3)) {
-    return Number(value.toPrecision(digits)).toExponential();
-  }
-  return value.toLocaleString("en", magnitude >= 1e3 ? { maximumFractionDigits: 0 } : { maximumSignificantDigits: digits });
-}
-
-// A constant curve, or a single point, lies in the middle.
-function computeRange(_, low, high) {
-  const scale = Math.max(Math.abs(low), Math.abs(high));
-  const margin = high - low > scale * 1e-9 ? 0 : scale / 10 || 1;
-  return [low - margin, high + margin];
-}
+// Draws the curves of the card Metrics with uPlot. live.js fetches the card.
+const { buildLine, buildOptions, formatValue, keepChartsDrawn, positionFormat } = window.dmsCurves;
 
 function showReadout(box, plot) {
   const readout = box.parentElement.querySelector(".metrics-readout");
@@ -26,58 +10,9 @@ function showReadout(box, plot) {
   readout.textContent = `${formatValue(value, 4)} at ${box.dataset.axis} ${positionFormat.format(position)}`;
 }
 
-function buildOptions(box, pointCount) {
-  const style = getComputedStyle(box);
-  const [line, text, grid] = ["--dms-blue", "--dms-muted", "--dms-grid"].map((name) => style.getPropertyValue(name));
-  const axis = { stroke: text, ticks: { show: false }, font: `11px ${style.fontFamily}` };
-  return {
-    width: box.clientWidth,
-    height: box.clientHeight,
-    padding: [10, 24, 0, 0],
-    legend: { show: false },
-    cursor: { y: false, drag: { x: false } },
-    hooks: { setCursor: [(plot) => showReadout(box, plot)] },
-    scales: { x: { time: false, range: computeRange }, y: { range: computeRange } },
-    series: [{}, { stroke: line, width: 1.5, points: { show: pointCount <= 20, fill: line } }],
-    axes: [
-      {
-        ...axis,
-        size: 24,
-        space: 90,
-        grid: { show: false },
-        // Steps and epochs are whole numbers.
-        incrs: Array.from({ length: 48 }, (_, index) => [1, 2, 5][index % 3] * 10 ** Math.floor(index / 3)),
-        values: (_, ticks) => ticks.map((tick, index) => `${index ? "" : `${box.dataset.axis} `}${positionFormat.format(tick)}`),
-      },
-      {
-        ...axis,
-        size: 56,
-        grid: { stroke: grid, width: 1 },
-        splits: (_, __, low, high) => [low, (low + high) / 2, high],
-        values: (_, ticks) => ticks.map((tick) => formatValue(tick, 3)),
-      },
-    ],
-  };
-}
-
-async function drawCharts({ again = false } = {}) {
-  if (!document.querySelector(".metrics-chart") || !(await window.dmsDrawer())) return;
-  for (const [box, plot] of plots) {
-    if (again || !plot.root.isConnected) {
-      plot.destroy();
-      plots.delete(box);
-    }
-  }
-  for (const box of document.querySelectorAll(".metrics-chart")) {
-    if (plots.has(box)) continue;
-    const columns = JSON.parse(box.dataset.columns);
-    if (columns[0].length) plots.set(box, new window.uPlot(buildOptions(box, columns[0].length), columns, box));
-  }
-}
-
-document.addEventListener("dms:morphed", () => drawCharts());
-document.addEventListener("dms:theme", () => drawCharts({ again: true }));
-window.addEventListener("resize", () => {
-  for (const [box, plot] of plots) plot.setSize({ width: box.clientWidth, height: box.clientHeight });
+keepChartsDrawn(".metrics-chart", (box) => {
+  const columns = JSON.parse(box.dataset.columns);
+  if (!columns[0].length) return null;
+  const line = buildLine(getComputedStyle(box).getPropertyValue("--dms-blue"), columns[0].length);
+  return new window.uPlot(buildOptions(box, [line], (plot) => showReadout(box, plot)), columns, box);
 });
-drawCharts();

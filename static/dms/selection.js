@@ -14,6 +14,10 @@ function showSelection() {
     all.indeterminate = shown > 0 && shown < boxes.length;
   }
   form.classList.toggle("selection-active", selected.size > 0);
+  const runs = boxes.filter((box) => box.checked && "comparable" in box.dataset);
+  const compare = document.getElementById("compare-selection");
+  compare.hidden = !runs.length;
+  compare.search = new URLSearchParams(runs.map((box) => ["run", box.value]));
   const count = document.getElementById("selection-count");
   const text = `${selected.size} selected${shown < selected.size ? `, ${selected.size - shown} no longer on this page` : ""}`;
   if (count.textContent !== text) count.textContent = text;

@@ -28,6 +28,7 @@ def build_deployment_cells(deployment: answers.Deployment) -> dict[str, str]:
     """Return a deployment's cell for each column."""
     needed = deployment.get("needed")
     notes = (
+        deployment.get("differences"),
         f"place {deployment['queue_place']} in the queue" if deployment.get("queue_place") else "",
         deployment.get("job_of") and f"from {deployment['job_of']}",
         _format_short_progress(deployment),

@@ -29,6 +29,11 @@ from dmsweb.client.waiting import watch_site
 VERSION_MEMBERS: Final = ("Ensemble", "DeadlineSeconds", "MaxRuntimeSeconds", "Machines", "On", "Queue")
 
 
+def encode_folder(folder: Path) -> str:
+    """Return a project's folder as the `metadata` of its jobs has it."""
+    return quote(os.fsencode(folder.resolve()))
+
+
 @dataclass(frozen=True, slots=True)
 class RunIdentity:
     """The values that make two runs the same job. With a name that the person has chosen, the command may differ."""
@@ -47,7 +52,7 @@ class RunIdentity:
         return cls(
             task.name,
             is_name_chosen,
-            quote(os.fsencode(folder.resolve())) if isinstance(folder, Path) else "",
+            encode_folder(folder) if isinstance(folder, Path) else "",
             "sha256:" + hashlib.sha256(json.dumps(words).encode()).hexdigest()[:32],
         )
 

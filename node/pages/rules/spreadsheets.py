@@ -28,7 +28,7 @@ def write_csv(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
     for row in rows:
         if not head:
             head = list(row)
-            writer.writerow(head)
+            writer.writerow(map(_format_cell, head))
         writer.writerow(_format_cell(row[name]) for name in head)
 
 

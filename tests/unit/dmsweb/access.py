@@ -176,7 +176,8 @@ V: api/v1/peer-events/ api/v1/peer-events/(?P<pk>[/.]+)/
 V: api/v1/peers/(?P<did>did:[/]+)/ api/v1/ports/ api/v1/ports/(?P<pk>[/.]+)/ api/v1/reservations/
 V: api/v1/reservations/(?P<allocation_id>[/]+)/ api/v1/tokens/
 V: POST:deployments/new/summary/ deployments/new/apps/ deployments/new/apps/<str:catalogue>/<str:name>
-TEAM_V: deployments/arrays/<array:array>/
+TEAM_V: deployments/arrays/<array:array>/ deployments/arrays/<array:array>/best/
+V: deployments/compare/ api/v1/comparison/
 TEAM_D: deployments/arrays/<array:array>/results/ POST:deployments/arrays/<array:array>/cancel/
 TEAM_D: POST:deployments/arrays/<array:array>/retry/ POST:deployments/arrays/<array:array>/delete/
 A: POST:deployments/arrays/<array:array>/rerun/

@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.batches import split_into_batches
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.lifecycle.chain.selectors import list_open_waits
-from deployments.models import Allocation, AllocationAttempt, Array, ResultsVersion
+from deployments.models import Allocation, AllocationAttempt, Array, MetricsSummary, ResultsVersion
 from deployments.rules.failures import CRASHES, Cause
 from deployments.rules.states import SHELL_OF
 from deployments.storage.results.retention import (
@@ -131,6 +131,7 @@ def expire_fetched_versions(now: datetime) -> None:
         versions = ResultsVersion.objects.filter(pk__in=keys)
         bundles = group_bundles(versions)
         versions.update(digest="")  # the row stays, or results from elsewhere would come again
+        MetricsSummary.objects.filter(version__in=keys).delete()
         discard_bundles(bundles)
 
 

@@ -76,6 +76,7 @@ NOT_RECORDED = {
         "job",
         "part",
         "resultsversion",
+        "metricssummary",
         "version",
         "transfer",
         "update",

@@ -1,0 +1,1 @@
+"""The rules of a comparison, without the database."""

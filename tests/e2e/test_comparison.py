@@ -1,0 +1,91 @@
+"""A sweep on a lent machine: its live curves, and its best model in the browser, the command line and Python."""
+
+from __future__ import annotations
+
+import csv
+import tarfile
+
+import pytest
+from playwright.sync_api import expect
+
+from dmsweb.client import Client
+from tests.e2e.browser import log_in, open_window
+from tests.support.live.page_checks import check_page_layout
+from tests.support.live.result_copies import IMAGE
+from tests.support.require import require
+from tests.support.site import running_site
+
+pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
+RATES = ["0.1", "0.01", "0.001", "0.0001"]
+# The rate 0.01 learns best. Each run waits after half of its steps.
+TRAINING = """
+log() { awk -v lr=$LR -v first=$1 -v last=$2 'BEGIN {
+  miss = log(lr / 0.012) / log(10); srand(lr * 10000)
+  for (step = first; step <= last; step++) {
+    loss = 0.2 + miss * miss / 8 + 2 * exp(-step / (120 + 90 * miss * miss))
+    printf "%d,%.4f,%s\\n", step, loss + rand() / 12, step % 50 ? "" : 1 / (1 + loss)
+  } }' >>out/metrics.csv; }
+mkdir -p out; echo step,train_loss,val_accuracy >out/metrics.csv
+log 1 500; echo halfway; until [ -e /tmp/finish ]; do sleep 0.2; done
+log 501 1000; echo "weights for $LR" >out/model.pt
+"""
+
+
+@pytest.fixture
+def site():
+    require("docker")
+    require("assets")
+    with running_site({"DMS_SITE_NAME": "lender"}) as lender, running_site() as site:
+        lender.cli("machines", "onboard")
+        site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
+        yield site
+
+
+def test_best_model_of_a_sweep_is_three_clicks_away(browser, site, tmp_path):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "train.sh").write_text(TRAINING)
+    with Client(home=site.home) as client, open_window(browser, site) as window:
+        options = {"name": "rates", "upload": project, "results": "out", "on": "lender", "cpu": 0.2}
+        sweep = client.run(IMAGE, ["sh", "train.sh"], grid={"LR": RATES}, **options)
+        log_in(window)
+        page = window.open(f"/deployments/compare/?run={sweep.id}")
+        overlay = page.get_by_role("img", name="val_accuracy of 4 runs by step")
+        expect(overlay.locator("canvas")).to_be_visible(timeout=120_000)
+        expect(page.get_by_role("region", name="Best run")).to_contain_text("Running")
+
+        for task in sweep.tasks():
+            site.cli("exec", task.job.id, "--", "touch", "/tmp/finish")
+        sweep.wait()
+        expect(page.get_by_role("region", name="Best run")).to_contain_text("0.8326", timeout=60_000)
+        expect(page.locator(".comparison-notes")).to_have_count(0, timeout=60_000)
+
+        page = window.open("/deployments/")
+        page.get_by_role("link", name="rates").click()
+        expect(page.locator("#best-tasks")).to_contain_text("The highest val_accuracy, 0.8326 with LR=0.01")
+        check_page_layout(window, "compare-sweep")
+        page.get_by_role("link", name="Compare all tasks").click()
+        expect(overlay.locator("canvas")).to_be_visible()
+        check_page_layout(window, "compare")
+        overlay.locator(".u-over").hover()
+        expect(page.locator(".comparison-readout:visible > li")).to_have_count(4)
+        with page.expect_download() as saved:
+            page.get_by_role("link", name="Download the best run").click()
+        with tarfile.open(saved.value.path()) as archive:
+            assert archive.extractfile("out/model.pt").read() == b"weights for 0.01\n"
+
+        page = window.open("/deployments/")
+        page.get_by_label("Select rates").check()
+        page.get_by_role("link", name="Compare").click()
+        expect(page.get_by_role("heading", name="4 runs")).to_be_visible()
+        assert window.complaints == []
+
+        printed = site.cli("compare", "rates", "--download", str(tmp_path / "best"))
+        assert printed.stdout.splitlines()[1].split()[1:4] == ["rates#1", "0.01", "0.8326"]
+        assert (tmp_path / "best/out/model.pt").read_text() == "weights for 0.01\n"
+        table = csv.DictReader(site.cli("compare", "rates", "--csv").stdout.splitlines())
+        assert [row["LR"] for row in table] == ["0.01", "0.1", "0.001", "0.0001"]
+        comparison = client.compare(folder=project)
+        assert comparison.best == sweep.tasks()[1].job
+        assert comparison.document == site.json("compare", "rates")
+        assert all(run["duration_s"] > 0 for run in comparison.runs)
