@@ -13,7 +13,9 @@ FileWork = Literal["look", "read", "pack", "unpack", "delete", "folder"]
 # The work for an SSH connection, which is done as the container's user.
 SshWork = Literal["sftp", "agent"]
 FOR_SSH: Final = frozenset(get_args(SshWork))
-Act = Literal["", FileWork, SshWork]
+# The search for files by name in a running allocation.
+SearchWork = Literal["find"]
+Act = Literal["", FileWork, SshWork, SearchWork]
 # The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
 CopyWork = Literal["send", "receive"]
 COPYING: Final = frozenset(get_args(CopyWork))
@@ -31,6 +33,7 @@ CHANGING: Final = frozenset({"unpack", "delete", "folder", "upload", *FOR_SSH})
 ACTION_LABELS: Final = {
     "unpack": "upload to",
     "pack": "download",
+    "find": "search in",
     "folder": "new folder",
     "upload": "sync to",
     "download": "sync from",

@@ -163,7 +163,7 @@ class Job:
         )
 
     def metrics(self, service: str = "") -> dict[str, answers.Curve]:
-        """Return the curves from each `metrics.csv` and `metrics.jsonl` in the results, by name, also while it runs.
+        """Return the curves from the metrics files and event files in the results, by name, also while it runs.
 
         A curve has `positions` and `values`; a long one is thinned. What was left out causes a warning.
         """

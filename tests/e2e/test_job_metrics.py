@@ -15,9 +15,11 @@ from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
-# It keeps its file open, as loggers do. It logs one more row for each file that the test creates.
+# It keeps its file open, as loggers do, behind newer folders. It logs one more row for each file that the test creates.
 TRAINING = """
-mkdir -p out; exec 3>out/metrics.csv; echo 'step,train_loss,<img src=x>' >&3
+mkdir -p out/logs; exec 3>out/logs/metrics.csv; sleep 1
+for i in $(seq 20); do mkdir out/checkpoint-$i; echo weights >out/checkpoint-$i/model.pt; done
+echo 'step,train_loss,<img src=x>' >&3
 i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo $i,$((900000 / (i+100) + i % 7 * 40))e-3,$((i/25))e-2; done >&3
 until [ -e /tmp/more ]; do date +%s >next; mv next out/time; sleep 0.5; done; echo 2001,0.375, >&3
 until [ -e /tmp/finish ]; do date +%s >next; mv next out/time; sleep 0.5; done; printf 2002,nan,0.875 >&3

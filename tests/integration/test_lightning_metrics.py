@@ -64,7 +64,7 @@ def test_curves_follow_lightning_through_a_new_column_and_a_resume(tmp_path):
         for name, content in sorted(files.items()):
             folder.write(content, name)
         metrics = folder.load_metrics()
-        assert metrics.notes == []
+        assert not [note for note in metrics.notes if "logged a" not in note]
 
     assert metrics.files == [f"out/lightning_logs/version_{version}/metrics.csv" for version in (1, 0)]
     assert folder.load_points() == {

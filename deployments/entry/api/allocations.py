@@ -396,7 +396,7 @@ class AllocationViewSet(
     @extend_schema(responses=JobMetricsSerializer)
     @action(detail=True, url_path="results/metrics", filterset_fields=(), search_fields=())
     def results_metrics(self, request: Request, pk: str = "") -> Response:
-        """Return the curves from each `metrics.csv` and `metrics.jsonl` in the results, also while the job runs."""
+        """Return the curves from the metrics files and event files in the results, also while the job runs."""
         return Response(JobMetricsSerializer(load_job_metrics(self.get_job_results(request))).data)
 
     @paginated_action(AttemptSerializer)

@@ -11,7 +11,7 @@ class CurveSerializer(serializers.Serializer[Curve]):
     """One metric of a job."""
 
     name = serializers.CharField(allow_blank=True)
-    axis = serializers.CharField(help_text="The unit of `positions`: step, epoch or row.")
+    axis = serializers.CharField(help_text="The unit of `positions`: step, epoch, episode or row.")
     positions = serializers.ListField(child=serializers.FloatField())
     values = serializers.ListField(child=serializers.FloatField(), help_text="The value at each position.")
     is_thinned = serializers.BooleanField(

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import posixpath
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from django.core.cache import cache
@@ -56,23 +57,51 @@ class JobResults:
 
     def list_files(self) -> ResultsListing:
         """Return the files, as they were some seconds ago. Raise Refusal if they cannot be read at the moment."""
+        return self._load_listing(())
+
+    def find_files(self, patterns: tuple[str, ...]) -> ResultsListing:
+        """Like `list_files`, but only files whose names match a shell pattern count against its limits."""
+        return self._load_listing(patterns)
+
+    def _load_listing(self, patterns: tuple[str, ...]) -> ResultsListing:
         allocation = self.allocation
         source = self.reader.version.digest if self.reader else allocation.status
-        key = f"results-listing:{allocation.pk}:{allocation.attempt}:{source}"
+        key = f"results-listing:{allocation.pk}:{allocation.attempt}:{source}:{'|'.join(patterns)}"
         if (document := cache.get(key)) is not None:
             return LISTING.validate_python(document)
         changes_folder = allocation.parsed_spec.keep_changes
         if self.reader:
-            listing = list_stored_files(self.reader.entries.values(), self.places, changes_folder)
+            listing = list_stored_files(self.reader.entries.values(), self.places, changes_folder, patterns)
         elif allocation.status == AllocationStatus.RUNNING:
-            listing = list_result_files(
-                self.places, self.inspect_path, self._build_result_check(), changes_folder
-            )
+            listing = self._list_running_job(patterns)
         else:
             # An ended job has none until its results arrive, which may be at any moment.
             return ResultsListing()
         cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
+
+    def _list_running_job(self, patterns: tuple[str, ...]) -> ResultsListing:
+        inspect = partial(self._search_path, patterns) if patterns else self.inspect_path
+        changes_folder = self.allocation.parsed_spec.keep_changes
+        places, is_result = self.places, self._build_result_check()
+        try:
+            return list_result_files(places, inspect, is_result, changes_folder)
+        except Refusal:
+            if not patterns:
+                raise
+            # A site of release 0.6 cannot search, and neither can the copy of a machine that has just gone off.
+            return self.list_files()
+
+    def _search_path(self, patterns: tuple[str, ...], path: str) -> PathInfo | None:
+        is_changes_folder = path == self.allocation.parsed_spec.keep_changes
+        skipped = [*self._list_foreign_paths(), *GENERATED_FOLDERS] if is_changes_folder else []
+        request = json.dumps({"patterns": patterns, "skipped": skipped})
+        return self._request_path_info("find", path, data=f"{request}\n".encode())
+
+    def _list_foreign_paths(self) -> set[str]:
+        """Return where the job has volumes and uploads."""
+        mounts = {volume.mount_destination for volume in self.allocation.parsed_spec.volumes}
+        return mounts.union(file.path for file in self.allocation.workload.files)
 
     @cached_property
     def reader(self) -> ResultsReader | None:
@@ -94,8 +123,7 @@ class JobResults:
                 uploaded = {
                     f"{folder}/{decode_file_name(entry.path)}" for entry in entries if entry.type == FILE
                 }
-        mounts = {volume.mount_destination for volume in allocation.parsed_spec.volumes}
-        foreign = mounts.union(file.path for file in allocation.workload.files)
+        foreign = self._list_foreign_paths()
         started = allocation.started_at.timestamp() if allocation.started_at else 0
 
         def is_result(path: str, info: PathInfo) -> bool:
@@ -138,10 +166,15 @@ class JobResults:
 
     def inspect_path(self, path: str, entries_max: int = ENTRIES_MAX) -> PathInfo | None:
         """Return what is at a path, or None if there is nothing. Raise Refusal if it cannot be read."""
+        return self._request_path_info("look", path, 0, entries_max)
+
+    def _request_path_info(
+        self, operation: str, path: str, *numbers: int, data: bytes = b""
+    ) -> PathInfo | None:
         if self.saved is None and self.allocation.status == AllocationStatus.RUNNING:
             require_online_machine(self.allocation)
         try:
-            return PathInfo.model_validate(self.browser.run_operation("look", path, 0, entries_max))
+            return PathInfo.model_validate(self.browser.run_operation(operation, path, *numbers, data=data))
         except ValidationError:
             raise Refusal("files_failed", "the list of files is invalid", status=502) from None
         except Refusal as refusal:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fnmatch
 import heapq
 import posixpath
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -57,14 +59,18 @@ class ResultsListing:
 
 
 def list_stored_files(
-    entries: Iterable[BundleEntry], places: Mapping[str, str], changes_folder: str
+    entries: Iterable[BundleEntry],
+    places: Mapping[str, str],
+    changes_folder: str,
+    patterns: Iterable[str] = (),
 ) -> ResultsListing:
-    """Return the files among the entries of a `ResultsReader`."""
+    """Return the files among the entries of a `ResultsReader`, or those whose names match one of the `patterns`."""
+    wanted = re.compile("|".join(map(fnmatch.translate, patterns)), re.IGNORECASE)
     prefixes = _map_name_prefixes(places, changes_folder)
     files, is_complete = [], True
     for entry in entries:
         path = f"/{entry.path.decode('utf-8', 'replace')}"
-        if entry.type != FILE:
+        if entry.type != FILE or not wanted.match(posixpath.basename(path)):
             continue
         if path[1:].encode() != entry.path:  # no request can name it
             is_complete = False

@@ -10,6 +10,8 @@ from deployments.models import Allocation
 from deployments.monitoring.curves.rules.facts import JobMetrics
 from deployments.monitoring.curves.services import load_job_metrics
 from deployments.monitoring.results.listing import PathInfo, ResultsListing, list_result_files
+from workers.storage.browse.finder import find_tree_files
+from workers.storage.browse.tree import FOLDER, Tree
 
 
 class MetricsFolder:
@@ -44,8 +46,13 @@ class MetricsFolder:
         curves = self.load_metrics().curves
         return {curve.name: list(zip(curve.positions, curve.values, strict=True)) for curve in curves}
 
-    def list_files(self) -> ResultsListing:
-        return list_result_files({"out": "/out"}, self._inspect_path)
+    def find_files(self, patterns: tuple[str, ...]) -> ResultsListing:
+        def search(path: str) -> PathInfo:
+            with Tree(os.open(self.root, FOLDER)) as tree:
+                facts = find_tree_files(tree, path, {"patterns": list(patterns), "skipped": []})
+            return PathInfo.model_validate(facts)
+
+        return list_result_files({"out": "/out"}, search)
 
     def start_operation(self, operation: str, path: str, first: int, limit: int):
         assert operation == "read"
@@ -55,12 +62,3 @@ class MetricsFolder:
             raise Refusal("not_found", f"{path} does not exist", status=404)
         content = file.read_bytes()
         return {"type": "file", "size": len(content)}, (chunk for chunk in [content[first : first + limit]])
-
-    def _inspect_path(self, path: str) -> PathInfo:
-        entries = [_describe_entry(entry) for entry in (self.root / path.lstrip("/")).iterdir()]
-        return PathInfo(type="folder", total=len(entries), entries=entries)
-
-
-def _describe_entry(path: Path) -> PathInfo:
-    status, kind = path.stat(), "folder" if path.is_dir() else "file"
-    return PathInfo(name=path.name, type=kind, size=status.st_size, changed=int(status.st_mtime))

@@ -5,57 +5,84 @@ from __future__ import annotations
 import posixpath
 import re
 from dataclasses import dataclass
-from typing import Final
+from datetime import datetime
+from fnmatch import fnmatchcase
+from typing import Final, Literal
 
 from deployments.monitoring.results.listing import ResultsListing
 
-FILE_NAMES: Final = ("metrics.csv", "metrics.jsonl")
+FileFormat = Literal["csv", "jsonl", "results", "trainer", "events"]
+# By the patterns of their names in lower case.
+FILE_FORMATS: Final[dict[str, FileFormat]] = {
+    "metrics.csv": "csv",
+    "metrics.jsonl": "jsonl",
+    "results.csv": "results",
+    "trainer_state.json": "trainer",
+    "*.tfevents.*": "events",
+}
 FILES_MAX: Final = 50
 # Lightning begins a new folder at each resume.
 VERSION_FOLDER: Final = re.compile(r"(?<![^/])version_(\d{1,9})/(?=[^/]+$)")
-# The revision of a file that a later version has continued, and that the listing did not reach.
-SUPERSEDED: Final = "superseded"
+CHECKPOINT_FOLDER: Final = re.compile(r"(?<![^/])(?:tmp-)?checkpoint-(\d{1,12})/(?=[^/]+$)")
+# `SummaryWriter` and the Trainer name a folder after the time and the host, and Keras's manual after the time.
+START_TIME_FOLDER: Final = re.compile(r"(?<![^/])(?:[A-Z][a-z]{2}\d\d_\d\d-\d\d-\d\d_[^/]*|\d{8}-\d{6})/")
+NUMBER: Final = re.compile(r"\d{1,18}")
 
 
 @dataclass(frozen=True, slots=True)
 class MetricsFile:
-    """A file by its absolute `path` and its `name` in the results. `revision` changes when its content does."""
+    """A file by its absolute `path` and its `name` in the results."""
 
     path: str
     name: str
-    revision: str
+    format: FileFormat
+    size_bytes: int
+    changed_at: datetime
 
     @property
-    def is_json(self) -> bool:
-        return self.name.lower().endswith(".jsonl")
+    def revision(self) -> str:
+        """A text that changes when the content does."""
+        return f"{self.size_bytes}:{self.changed_at.timestamp()}"
 
     @property
     def log_name(self) -> str:
-        """The name that all versions of this file share."""
-        return VERSION_FOLDER.sub("", self.name)
+        """The name that this file shares with those that it continues or replaces."""
+        if self.format == "trainer":
+            return CHECKPOINT_FOLDER.sub("", self.name)
+        name = VERSION_FOLDER.sub("", self.name)
+        if self.format == "events":
+            return posixpath.join(posixpath.dirname(START_TIME_FOLDER.sub("", name)), "events.out.tfevents.*")
+        return name
 
     @property
-    def version(self) -> int:
-        """The number of its version folder, or -1."""
-        match = VERSION_FOLDER.search(self.name)
-        return int(match[1]) if match else -1
+    def order(self) -> tuple[float, ...]:
+        """The key that sorts the files of a log from the oldest to the newest."""
+        if self.format == "trainer":
+            # The state outside the checkpoints is saved at the end.
+            checkpoint = CHECKPOINT_FOLDER.search(self.name)
+            return (self.changed_at.timestamp(), int(checkpoint[1]) if checkpoint else float("inf"))
+        version = VERSION_FOLDER.search(self.name)
+        # The name of an event file has the second in which it was begun, the process and a counter.
+        numbers = [int(number) for number in NUMBER.findall(posixpath.basename(self.name))]
+        return (int(version[1]) if version else -1, *numbers[:1], self.changed_at.timestamp(), *numbers[1:])
 
 
 def find_metrics_files(listing: ResultsListing) -> list[MetricsFile]:
     """Return the metrics files, the newest first.
 
-    A listing that has reached its limit lacks the oldest folders, so the earlier versions of a file are assumed.
+    Each state of a Trainer has its whole history. So only the newest counts, or the one before if that is half written.
     """
-    files = {
-        file.path: MetricsFile(file.path, file.name, f"{file.size_bytes}:{file.changed_at.timestamp()}")
+    files = [
+        MetricsFile(file.path, file.name, file_format, file.size_bytes, file.changed_at)
         for file in listing.files
-        if posixpath.basename(file.name).lower() in FILE_NAMES
-    }
-    if not listing.is_complete:
-        for file in list(files.values())[:FILES_MAX]:
-            for version in range(file.version - 1, -1, -1)[:FILES_MAX]:
-                path, name = (
-                    VERSION_FOLDER.sub(f"version_{version}/", text) for text in (file.path, file.name)
-                )
-                files.setdefault(path, MetricsFile(path, name, SUPERSEDED))
-    return list(files.values())
+        for pattern, file_format in FILE_FORMATS.items()
+        if fnmatchcase(file.base_name.lower(), pattern)
+    ]
+    states: dict[str, list[MetricsFile]] = {}
+    newest = []
+    for file in sorted(files, key=lambda file: (file.changed_at, file.order), reverse=True):
+        if file.format == "trainer":
+            states.setdefault(file.log_name, []).append(file)
+        if file.format != "trainer" or len(states[file.log_name]) <= 2:
+            newest.append(file)
+    return newest

@@ -131,12 +131,13 @@ def parse_json_line(line: str) -> list[Record]:
     objects = document if isinstance(document, list) else [document]
     if not all(isinstance(item, dict) for item in objects):
         raise UnreadableLineError
-    return [dict(_flatten_object(item)) for item in objects]
+    return [dict(flatten_object(item)) for item in objects]
 
 
-def _flatten_object(
+def flatten_object(
     members: Mapping[str, object], prefix: str = "", depth: int = 1
 ) -> Iterator[tuple[str, float | str]]:
+    """Yield the numbers and texts of a JSON object, and those of nested ones by their paths."""
     for name, value in members.items():
         if isinstance(value, float):
             yield prefix + name, value
@@ -144,4 +145,4 @@ def _flatten_object(
             number = parse_number(value)
             yield prefix + name, value if number is None else number
         elif isinstance(value, dict) and depth < NESTING_MAX:
-            yield from _flatten_object(value, f"{prefix}{name}/", depth + 1)
+            yield from flatten_object(value, f"{prefix}{name}/", depth + 1)

@@ -5,7 +5,14 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-from deployments.monitoring.results.listing import FOLDERS_MAX, PathInfo, list_result_files
+from deployments.monitoring.results.listing import (
+    FILES_MAX,
+    FOLDERS_MAX,
+    PathInfo,
+    list_result_files,
+    list_stored_files,
+)
+from deployments.spec.formats.entries import FILE, BundleEntry
 
 
 def make_folder(*entries: PathInfo, total: int | None = None) -> PathInfo:
@@ -49,6 +56,13 @@ def test_listing_is_incomplete_if_a_folder_has_more_entries_or_unusable_names():
     for folder in (make_folder(total=1), make_folder(make_entry("\ufffd", exact=False))):
         listing = list_result_files({"out": "/out"}, {"/out": folder}.get)
         assert (listing.files, listing.is_complete) == ((), False)
+
+
+def test_stored_file_is_found_among_any_number_of_others():
+    names = [*(b"out/%d.png" % number for number in range(FILES_MAX)), b"out/\xff", b"out/logs/Metrics.csv"]
+    entries = [BundleEntry(name, FILE, 0o644) for name in names]
+    listing = list_stored_files(entries, {"out": "/out"}, "", ["metrics.csv"])
+    assert ([file.name for file in listing.files], listing.is_complete) == (["out/logs/Metrics.csv"], True)
 
 
 def test_impossible_times_of_files_are_clamped():

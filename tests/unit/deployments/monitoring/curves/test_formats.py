@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from deployments.monitoring.curves.rules.summary import CURVES_MAX, LINE_MAX_BYTES
+from deployments.monitoring.curves.rules.summary import LINE_MAX_BYTES
+from deployments.monitoring.curves.rules.table import CURVES_MAX
 
 TABLE = "step,loss,précision\n1,2.5,\n2,1.5,0.25\n1000,1234.5,0.75\n"
 POINTS = {"loss": [(1, 2.5), (2, 1.5), (1000, 1234.5)], "précision": [(2, 0.25), (1000, 0.75)]}
@@ -89,15 +90,74 @@ def test_split_column_separates_curves(folder):
 
 
 def test_repeated_steps_replace_the_rest_of_the_earlier_run(folder):
-    folder.write("step,loss\n1,9\n2,8\n3,7\n4,nan\n2,5\n")
-    assert folder.load_points() == {"loss": [(1, 9), (2, 5)]}
+    folder.write("step,loss\n1,9\n2,8\n3,7\n4,nan\n2,5\n3,4\n")
+    assert folder.load_points() == {"loss": [(1, 9), (2, 5), (3, 4)]}
     assert folder.load_metrics().curves[0].not_finite_since is None
+    assert "from step 2 on were logged again" in folder.load_metrics().notes[0]
+
+
+@pytest.mark.parametrize("step", [0, 20])
+@pytest.mark.parametrize("version", [0, 1])
+def test_one_validation_at_an_earlier_step_replaces_nothing(folder, step, version):
+    table = "step,loss\n10,9\n20,8\n30,7\n"
+    folder.write(table, "version_0/metrics.csv")
+    folder.write(("step,loss\n" if version else table) + f"{step},1\n", f"version_{version}/metrics.csv")
+    assert folder.load_points() == {"loss": [(10, 9), (20, 8), (30, 7)]}
+    assert folder.load_metrics().notes[0].startswith("Left out 1 value of out/metrics.csv")
+
+
+def test_run_that_starts_over_keeps_the_earlier_one(folder):
+    folder.write("step,loss\n1,9\n2,8\n3,7\n1,6\n2,5\n")
+    assert folder.load_points() == {"loss": [(1, 6), (2, 5)], "loss (run 1)": [(1, 9), (2, 8), (3, 7)]}
+
+
+@pytest.mark.parametrize(
+    ("header", "format_row", "axis"),
+    [
+        ("episode,steps", lambda n: f"{n},{10 + n * 7919 % 191}", "episode"),
+        ("episode,steps", lambda n: f"{n},{min(n, 190)}", "episode"),
+        ("epoch,batch", lambda n: f"{n},32", "epoch"),
+        ("epoch,batch", lambda n: f"{n // 10},32", "row"),
+        ("epoch", lambda n: n // 10, "row"),
+        ("step", lambda n: n % 10, "row"),
+        ("episode,step", lambda n: f"{n.bit_length()},{n - 2 ** (n.bit_length() - 1)}", "step"),
+        (
+            "epoch,step",
+            lambda n: f"{(255 - n).bit_length() * -1},{n - 256 + 2 ** (255 - n).bit_length()}",
+            "step",
+        ),
+    ],
+    ids=[
+        "length",
+        "capped length",
+        "size",
+        "size in batches",
+        "only epochs",
+        "no epochs",
+        "longer",
+        "shorter",
+    ],
+)
+def test_column_that_does_not_count_up_loses_no_row(folder, header, format_row, axis):
+    folder.write(f"{header},loss\n" + "".join(f"{format_row(n)},{n}\n" for n in range(4, 200)))
+    metrics = folder.load_metrics()
+    assert [(curve.axis, curve.values) for curve in metrics.curves] == [(axis, list(range(4, 200)))]
+    assert len(metrics.notes) == 1
+
+
+def test_splits_count_their_own_steps(folder):
+    rows = [(epoch, *row) for epoch in (1, 2, 3) for row in (("train", 100), ("train", 200), ("val", 100))]
+    folder.write("epoch,split,step,loss\n" + "".join(f"{e},{split},{step},{e}\n" for e, split, step in rows))
+    assert folder.load_points() == {
+        "train/loss": [(100, 1), (200, 1), (300, 2), (400, 2), (500, 3), (600, 3)],
+        "val/loss": [(1, 1), (2, 2), (3, 3)],
+    }
 
 
 def test_steps_that_start_again_in_each_epoch_are_added_up(folder):
-    folder.write("epoch,step,loss\n1,0,9\n1,1,8\n2,0,7\n2,1,6\n3,0,5\n2,1,4\n")
-    assert folder.load_points() == {"loss": [(0, 9), (1, 8), (2, 7), (3, 4)]}
-    assert "added up" in folder.load_metrics().notes[0]
+    folder.write("epoch,step,loss\n1,0,9\n1,1,8\n2,0,7\n2,1,6\n3,0,5\n2,1,4\n3,0,3\n")
+    assert folder.load_points() == {"loss": [(0, 9), (1, 8), (2, 7), (3, 4), (4, 3)]}
+    assert "added up" in folder.load_metrics().notes[-1]
 
 
 def test_diverged_metric_says_since_when(folder):

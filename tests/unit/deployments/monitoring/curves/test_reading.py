@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import random
+
+import pytest
+
 from capabilities.rules.refusal import Refusal
 from deployments.monitoring.curves import services
 from deployments.monitoring.curves.rules.files import FILES_MAX
 from deployments.monitoring.curves.rules.summary import OVERLAP_BYTES
 from deployments.monitoring.results.listing import FOLDERS_MAX
+from workers.storage.browse import finder
 
 
 def build_table(row_count: int) -> str:
@@ -39,12 +44,41 @@ def test_rewritten_or_shortened_file_is_read_from_its_start(folder):
 def test_versions_continue_each_other_also_beyond_the_listed_folders(folder):
     versions = [version for version in range(2 * FOLDERS_MAX) if version != 3]
     for version in versions:
-        table = f"loss,step\n{version},{version}\n-1,{version + 2.5}\n"
+        table = f"loss,step\n{version},{version}\n-1,{version + 0.5}\n-1,{version + 2.5}\n"
         folder.write(table, f"lightning_logs/version_{version}/metrics.csv")
-    assert folder.load_points() == {"loss": [*zip(versions, versions, strict=True), (versions[-1] + 2.5, -1)]}
+    assert folder.load_points() == {
+        "loss": [*(point for n in versions for point in ((n, n), (n + 0.5, -1))), (versions[-1] + 2.5, -1)]
+    }
     folder.read_offsets.clear()
     assert len(folder.load_metrics().files) == len(versions)
     assert folder.read_offsets == []
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("version", [0, 1])
+def test_extremes_stay_exact_when_a_resume_cuts_through_thinned_points(folder, seed, version):
+    cut = random.Random(seed).randrange(1_000, 4_000) | 3
+    table = "step,loss\n" + "".join(f"{step},{-step}\n" for step in range(5_000))
+    folder.write(table, "version_0/metrics.csv")
+    folder.load_metrics()
+    resumed = f"{cut},-5\n{cut + 1},-6\n"
+    folder.write(("step,loss\n" if version else table) + resumed, f"version_{version}/metrics.csv")
+
+    (curve,) = folder.load_metrics().curves
+
+    assert (min(curve.values), max(curve.values), curve.values[-1]) == (1 - cut, 0, -6)
+    folder.read_offsets.clear()
+    assert folder.load_metrics().curves == [curve]
+    assert folder.read_offsets == []
+
+
+def test_many_files_of_one_kind_hide_none_of_another(folder, monkeypatch):
+    monkeypatch.setattr(finder, "MATCHES_MAX", 3)
+    folder.write(build_table(2), "logs/metrics.csv")
+    for step in range(4):
+        folder.write("{}", f"checkpoint-{step}/trainer_state.json")
+    assert folder.load_points() == {"loss": [(0, 0), (1, 1)]}
+    assert "Not all of the results could be searched" in folder.load_metrics().notes[0]
 
 
 def test_curves_of_different_folders_are_named_after_them(folder):
