@@ -16,23 +16,42 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
-from google.protobuf import descriptor_pb2, message_factory
+from google.protobuf import message_factory
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 from google_crc32c import value as compute_crc
 
-DEFINITIONS: Final = descriptor_pb2.FileDescriptorSet.FromString(
-    Path(__file__).with_name("event.binpb").read_bytes()
-)
+DEFINITIONS: Final = Path(__file__).with_name("event.binpb").read_bytes()
+
+
+def _build_columns_class() -> Any:
+    """Return a variant of `Event` that parses many joined events at once, into lists of steps, tags and values."""
+    files = FileDescriptorSet.FromString(DEFINITIONS).file
+    messages = {message.name: message for file in files for message in file.message_type}
+    summary = messages["Summary"]
+    value = next(message for message in summary.nested_type if message.name == "Value")
+    summary.field[0].label = FieldDescriptorProto.LABEL_OPTIONAL
+    for member in (*messages["Event"].field, *value.field):
+        if member.name in ("step", "tag", "simple_value"):
+            member.label = FieldDescriptorProto.LABEL_REPEATED
+            member.ClearField("oneof_index")
+    return message_factory.GetMessages(files)["tensorboard.Event"]
+
+
 # Classes that are made at run time have no static types.
-MESSAGES: Final[dict[str, Any]] = message_factory.GetMessages(DEFINITIONS.file)
+MESSAGES: Final[dict[str, Any]] = message_factory.GetMessages(FileDescriptorSet.FromString(DEFINITIONS).file)
 Event: Final = MESSAGES["tensorboard.Event"]
+EventColumns: Final = _build_columns_class()
 DATA_TYPES: Final = MESSAGES["tensorboard.TensorProto"].DESCRIPTOR.fields_by_name["dtype"].enum_type
 
 HEADER: Final = struct.Struct("<QI")
 CHECKSUM: Final = struct.Struct("<I")
+HEADER_BYTES: Final = HEADER.size
+CHECKSUM_BYTES: Final = CHECKSUM.size
 POSSIBLE_HEADER: Final = re.compile(rb"(?=(?!\0{4}).{4}\0{4}.{4})", re.DOTALL)
 # A longer record has a picture or a graph, and is passed over.
 RECORD_MAX_BYTES: Final = 256 << 10
+BATCH_RECORDS: Final = 256
 # For each type of tensor, the field with its values, and their format if they are packed into bytes instead.
 TENSOR_FORMATS: Final = {
     DATA_TYPES.values_by_name[name].number: formats
@@ -61,42 +80,72 @@ class EventBlock:
 
 def parse_events(data: bytes, *, is_inside_record: bool) -> EventBlock:
     """Return the scalars of the whole records in `data`. After damage, reading goes on at the next record."""
-    block, event = EventBlock(is_inside_record=is_inside_record), Event()
-    scalars, offset, size = block.scalars, 0, len(data)
-    while (start := offset + HEADER.size) <= size:
+    block = EventBlock(is_inside_record=is_inside_record)
+    records = _split_records(data, block)
+    for first in range(0, len(records), BATCH_RECORDS):
+        batch = records[first : first + BATCH_RECORDS]
+        if not _add_simple_values(batch, block):
+            _add_each_event(batch, block)
+    # Lightning logs this placeholder together with the hyperparameters.
+    if "hp_metric" in block.scalars and set(block.scalars["hp_metric"][1]) == {-1}:
+        del block.scalars["hp_metric"]
+    return block
+
+
+def _split_records(data: bytes, block: EventBlock) -> list[bytes]:
+    """Return the events whose checksums are right."""
+    records, offset, size = [], 0, len(data)
+    while (start := offset + HEADER_BYTES) <= size:
         length = _parse_header(data[offset:start])
         if length is None:
             block.damaged_records += not block.is_inside_record
             block.is_inside_record = True
             candidate = POSSIBLE_HEADER.search(data, offset + 1)
-            offset = candidate.start() if candidate else size - HEADER.size + 1
+            offset = candidate.start() if candidate else size - HEADER_BYTES + 1
             continue
         block.is_inside_record = False
         end = start + length
         if length > RECORD_MAX_BYTES:
-            block.has_other_values, offset = True, end + CHECKSUM.size
-            continue
-        if end + CHECKSUM.size > size:
+            block.has_other_values = True
+        elif end + CHECKSUM_BYTES > size:
             break
-        record, offset = data[start:end], end + CHECKSUM.size
+        elif _compute_checksum(record := data[start:end]) == CHECKSUM.unpack_from(data, end)[0]:
+            records.append(record)
+        else:
+            block.damaged_records += 1
+        offset = end + CHECKSUM_BYTES
+    block.length = offset
+    return records
+
+
+def _add_simple_values(records: list[bytes], block: EventBlock) -> bool:
+    """Add the events at once if each has a step and one simple value, as most have. Say whether they do."""
+    try:
+        columns = EventColumns.FromString(b"".join(records))
+    except DecodeError:
+        return False
+    steps, tags, numbers = columns.step, columns.summary.value.tag, columns.summary.value.simple_value
+    if not len(steps) == len(tags) == len(numbers) == len(records):
+        return False
+    for step, tag, number in zip(steps[:], tags[:], numbers[:], strict=True):
+        tag_steps, tag_numbers = block.scalars[tag]
+        tag_steps.append(step)
+        tag_numbers.append(number)
+    return True
+
+
+def _add_each_event(records: list[bytes], block: EventBlock) -> None:
+    for record in records:
         try:
-            if _compute_checksum(record) != CHECKSUM.unpack_from(data, end)[0]:
-                raise DecodeError
-            event.ParseFromString(record)
+            event = Event.FromString(record)
         except DecodeError:
             block.damaged_records += 1
             continue
-        # Iterating over a slice is faster than over the field itself.
-        for value in event.summary.value[:]:
-            if (number := value.simple_value or _read_number(value, block)) is not None:
-                steps, numbers = scalars[value.tag]
+        for value in event.summary.value:
+            if (number := _read_number(value, block)) is not None:
+                steps, numbers = block.scalars[value.tag]
                 steps.append(event.step)
                 numbers.append(number)
-    block.length = offset
-    # Lightning logs this placeholder together with the hyperparameters.
-    if "hp_metric" in scalars and set(scalars["hp_metric"][1]) == {-1}:
-        del scalars["hp_metric"]
-    return block
 
 
 @lru_cache(maxsize=256)

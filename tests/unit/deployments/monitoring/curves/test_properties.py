@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deployments.monitoring.curves.rules.events import parse_events
 from deployments.monitoring.curves.rules.facts import Curve, build_curves, join_logs
 from deployments.monitoring.curves.rules.files import FILE_FORMATS, FileFormat, MetricsFile
 from deployments.monitoring.curves.rules.series import POINTS_MAX, Series, thin_points
@@ -99,6 +100,22 @@ def test_growing_events_and_trainer_state_give_the_values_of_the_latest_run(rows
 
     assert summary.table.series["loss"].points == list_latest_rows(rows)
     assert not summary.unreadable_lines and not summary.is_cut_off(len(content))
+
+
+@given(
+    rows=st.lists(
+        st.tuples(st.integers(0, 2**40), st.floats(width=32, allow_nan=False), st.sampled_from("ab"))
+    )
+)
+def test_events_give_the_same_scalars_at_once_as_one_by_one(rows):
+    records = [encode_scalar(*row) for row in rows]
+    # No batch with an empty event is parsed at once.
+    at_once, one_by_one = (
+        parse_events(separator.join(records), is_inside_record=False)
+        for separator in (b"", frame_record(b""))
+    )
+    assert at_once.scalars == one_by_one.scalars
+    assert sum(len(steps) for steps, _ in at_once.scalars.values()) == len(rows)
 
 
 @given(values=VALUES, cuts=CUTS, data=st.data())
