@@ -85,6 +85,9 @@ class Series(Run):
     def add_value(self, position: float, value: float) -> None:
         """Add the value that the program has logged next."""
         self.values_seen += 1
+        # The Trainer and Lightning log the epoch again with each validation.
+        if position == self.end and not self.held and self.points[-1:] == [(position, value)]:
+            return
         if self.held and self.held[0] < position <= self.end:
             self._go_back(*self.held)
         elif self.held:

@@ -60,12 +60,14 @@ def test_curves_have_the_reported_values_after_a_resume(folder, case):
     points = folder.load_points()
     for name, reported_name in names.items():
         assert points[name] == list_reported_points(program, reported_name)
-    assert not [name for name in points if "(run " in name or name == "hp_metric"]
+    # Keras counted its iterations from 0 again, because the resumed model had a new optimizer.
+    assert not [name for name in points if "(run " in name and "vs_iterations" not in name]
+    assert "hp_metric" not in points
     assert not [note for note in folder.load_metrics().notes if note.startswith("Left out")]
 
 
 @pytest.mark.parametrize("case", ["trainer events", "lightning", "summary writer", "keras events"])
-def test_half_written_event_costs_only_its_own_value(folder, case):
+def test_half_written_event_costs_at_most_its_own_value(folder, case):
     program, pattern, _ = CASES[case]
     newest = copy_logs(folder, program, pattern)[-1]
     name, whole = str(newest.relative_to(LOGS / program)), folder.load_points()
@@ -73,8 +75,8 @@ def test_half_written_event_costs_only_its_own_value(folder, case):
     folder.write(newest.read_bytes()[:-7], name)
 
     points = folder.load_points()
-    (shorter,) = (name for name in whole if points.get(name) != whole[name])
-    assert points.get(shorter, []) == whole[shorter][:-1]
+    assert all(curve == whole[name][: len(curve)] for name, curve in points.items())
+    assert sum(map(len, whole.values())) - sum(map(len, points.values())) <= 1
     assert "half written" not in str(folder.load_metrics().notes)
     folder.allocation.status = Allocation.Status.FAILED
     assert "half written" in str(folder.load_metrics().notes)
