@@ -16,7 +16,7 @@ from deployments.monitoring.curves.rules.summary import FileSummary
 from deployments.monitoring.curves.rules.table import CURVES_MAX
 from node.machine.rules.quantities import format_byte_size
 
-# Who writes each format. If two of them use the same name for a curve, the first one keeps it.
+# The source of each format. If two of them use the same name for a curve, the first one keeps it.
 SOURCES: Final[dict[FileFormat, str]] = {
     "csv": "metrics",
     "jsonl": "metrics",
