@@ -509,7 +509,7 @@ def _list_offline_job_warnings(deployment: Deployment) -> list[Problem]:
             "offline",
             0,
             0,
-            f"the job continues when {work.instance.node.name} is back. It can also continue on "
+            f"if {work.instance.node.name} is off, the job continues when it is back. It can also continue on "
             "another machine from the last copy of its results, and may then run twice for a while",
             hint,
         )

@@ -383,7 +383,7 @@ class PeerAdmin(ReadOnlyAdmin):
         connection = peer.current_connection
         if connection.path:
             return describe_connection(connection.path, connection.rtt_ms)
-        return get_state_label("offline" if peer.is_offline else peer.state)
+        return get_state_label(peer.shown_state)
 
 
 @admin.register(PeerEvent)

@@ -138,6 +138,7 @@ def resume_ended(deployment: Deployment, rows: QuerySet[Allocation], now: dateti
                 early_ends=0,
                 up_at=None,
                 ended_at=None,
+                end_reported_at=None,
                 leased=load_version_allocations(row.version_id)[row.name].leased_on_resume,
             )
         else:

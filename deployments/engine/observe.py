@@ -16,7 +16,7 @@ from django.db.models.functions import Coalesce
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.statements import PlainText, Statement
+from capabilities.rules.statements import Statement
 from capabilities.selectors import get_site_context
 from capabilities.statement_columns import load_reason
 from deployments import models
@@ -36,9 +36,10 @@ from deployments.lifecycle.version.selectors import (
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.placement.queue.services.queue import explain_lost_permission
 from deployments.remote.lending.pauses import find_evicting_pauses
+from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
-from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, Cause
+from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, WRITTEN_OFF, Cause
 from deployments.rules.progress import parse_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -177,7 +178,7 @@ def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict
         status=AllocationStatus.FAILED,
         version=deployment.version_id,
         ended_at__gte=load_last_start_time(deployment),
-    ).exclude(reason__in={*MACHINE_CAUSES, *ENDED_BY_PROVIDER, Cause.NODE_LOST})
+    ).exclude(reason__in={*MACHINE_CAUSES, *ENDED_BY_PROVIDER, *WRITTEN_OFF})
     # A run does not count as failed if one of its replicas was evicted or lost its GPU.
     excused = deployment.instances.filter(Q(reason=Cause.GPU_FAILED) | Q(interruption__in=EVICTIONS))
     failed = failed.exclude(round__in=excused.values("round"))
@@ -335,7 +336,7 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             trouble=row.trouble,
             refusal=str(row.problem.get("detail", "")),
             refusal_lines=parse_refusal_reasons(row.problem, name),
-            abandoned=_find_abandonment_reason(deployment, row, name, now) if row.lost_at else None,
+            abandoned=_find_abandonment_reason(deployment, row, name, now),
         )
     return parts
 
@@ -343,10 +344,15 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
 def _find_abandonment_reason(
     deployment: Deployment, part: models.Part, name: str, now: datetime
 ) -> Statement | None:
-    if part.problem.get("parted"):
-        return PlainText(str(part.problem["parted"]))
+    # Only a site that may have to be marked as lost is worth the queries.
+    if part.lost_at is None and now - part.heard_at <= LOST_TIMEOUT:
+        return None
     if part.site in get_site_context().parted:
         return SiteAgreementEnded(name)
+    if part.problem.get("parted"):
+        return SiteAgreementEnded(name, by_other_site=True)
+    if part.lost_at is None:
+        return None
     restarts = list_worker_restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now)
     if restarts.exists():
         return SiteSilentTooLong(name, part.heard_at)

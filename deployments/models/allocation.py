@@ -17,7 +17,7 @@ from capabilities.rules.statements import JsonValue, Statement
 from capabilities.statement_columns import build_reason_columns, load_reason
 from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
-from deployments.rules.failures import Cause, describe_cause
+from deployments.rules.failures import STOPPED_BY_OTHERS, Cause, describe_cause
 from deployments.rules.ports import PortBinding
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
@@ -49,6 +49,9 @@ STANDING = models.Case(
     ),
     models.When(PAUSED_INSTANCE, status__in=sorted(ALLOCATION_TERMINAL), then=models.Value("paused")),
     models.When(status=states.AllocationStatus.FAILED, reason=Cause.EVICTED, then=models.Value("evicted")),
+    models.When(
+        status=states.AllocationStatus.FAILED, reason__in=STOPPED_BY_OTHERS, then=models.Value("stopped")
+    ),
     models.When(
         status=states.AllocationStatus.RUNNING, node__lost_at__isnull=False, then=models.Value("node lost")
     ),
@@ -429,7 +432,7 @@ class Allocation(Recorded):
         null=True,
         blank=True,
         editable=False,
-        help_text="For an instance on another site: when this site learned that the instance had ended.",
+        help_text="When this site learned that the instance had ended.",
     )
     leased = models.BooleanField(
         "stops without orchestrator",
@@ -757,6 +760,8 @@ class Allocation(Recorded):
             return "paused"
         if self.status == self.Status.FAILED and self.reason == Cause.EVICTED:
             return "evicted"
+        if self.status == self.Status.FAILED and self.reason in STOPPED_BY_OTHERS:
+            return self.Status.STOPPED
         if self.status == self.Status.RUNNING and self.node.lost_at:
             return "node lost"
         return self.status

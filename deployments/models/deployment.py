@@ -465,6 +465,8 @@ class Deployment(StatedReason, Recorded):
                 condition=models.Q(off_hours_at__isnull=False),
                 name="deployment_off_hours",
             ),
+            # For the failed deployments that lists show apart.
+            models.Index(fields=["reason_code", "status"], name="deployment_reason"),
             # For the queue and the sweeps of a node, which must not read its ended deployments.
             models.Index(fields=["orchestrator", "status"], name="deployment_of_node"),
             # For lists of one status, and for the sweep over unfinished deployments.
@@ -494,7 +496,11 @@ class Deployment(StatedReason, Recorded):
         """The state for display: the status, or the outcome where Completed would hide it."""
         waits = bool(self.awaits or self.waits_for_machine)
         return derive_display_state(
-            self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None
+            self.status,
+            self.outcome,
+            queued=waits,
+            asleep=self.asleep_at is not None,
+            reason_code=self.reason_code,
         )
 
     @property

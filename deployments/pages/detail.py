@@ -53,7 +53,7 @@ from deployments.rules.events import EventKind
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
-from deployments.statements.failures import ServiceFailed
+from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons
 from deployments.storage.results.copies import find_offline_results
 from deployments.storage.results.retention import describe_unfetched_results
@@ -204,7 +204,8 @@ class DeploymentPage:
         if self.deployment.reason_code is None:  # a release before 0.6 has stored only the sentence
             return instance.why in self.deployment.reason
         return any(
-            isinstance(reason, ServiceFailed) and reason.service == instance.name
+            isinstance(reason, ServiceFailed | StoppedByLender | EndedWithAgreement)
+            and reason.service == instance.name
             for reason in split_reasons(self.deployment.reason_statement)
         )
 
@@ -439,7 +440,7 @@ class DeploymentPage:
         if self.deployment.sleeping:
             return "No use wakes it any more, until somebody starts it. Logs and volumes are kept."
         if self.deployment.waits_for_machine and live:
-            return "Gives up waiting. It may still run on its offline machine, and is stopped at the next contact."
+            return "It may still run on its machine, and is stopped at the next contact."
         if self.deployment.waits_for_machine:
             return "Gives up waiting for a machine. Logs, results and volumes are kept."
         if not live:

@@ -29,6 +29,7 @@ from deployments.placement.queue.services.queue import compute_queue_ranks
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import list_deployments, sum_needed_resources
 from node.machine.rules.resources import Resources
+from node.pages.rules.states import FAILURES_SHOWN_APART, NOT_ANSWERING
 from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
 
@@ -59,15 +60,24 @@ WAITS_FOR_MACHINE = Q(
 )
 # The status Completed covers several outcomes. People see these instead of it.
 ENDS = (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
+# The same for the status Failed, with the condition for each.
+ENDED_BY_OTHERS = {
+    state: Q(
+        status=Deployment.Status.FAILED,
+        reason_code__in=[code for code, shown in FAILURES_SHOWN_APART.items() if shown == state],
+    )
+    for state in FAILURES_SHOWN_APART.values()
+}
 SHOWN_APART: dict[str, tuple[str, ...]] = {
     Deployment.Status.PREPARING: (QUEUED,),
-    Deployment.Status.RUNNING: (QUEUED,),
+    Deployment.Status.RUNNING: (NOT_ANSWERING,),
     Deployment.Status.UPDATING: (QUEUED,),
     Deployment.Status.COMPLETED: ENDS,
+    Deployment.Status.FAILED: tuple(ENDED_BY_OTHERS),
 }
 # People see one state for these two, so the list counts and filters both as the first.
 FINDING = (Deployment.Status.PREPARING, Deployment.Status.COMMITTING)
-SHOWN_STATES = (QUEUED, *Deployment.Status, SLEEPING, *ENDS)
+SHOWN_STATES = (QUEUED, *Deployment.Status, NOT_ANSWERING, SLEEPING, *ENDS, *ENDED_BY_OTHERS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +169,11 @@ class DeploymentListing:
 
 def derive_listed_state(deployment: Deployment, *, queued: bool, lost: bool) -> str:
     """Return the state of a deployment in a list. `lost`: a site that runs a part of it does not answer."""
-    if queued or deployment.waits_for_machine:
+    if deployment.waits_for_machine:
+        return deployment.shown
+    if queued:
         return QUEUED
-    return "site lost" if lost and deployment.launched else deployment.shown
+    return NOT_ANSWERING if lost and deployment.launched else deployment.shown
 
 
 def load_lost_parts(keys: Iterable[str]) -> set[tuple[str, str]]:
@@ -262,7 +274,11 @@ def count_deployments_by_state(rows: QuerySet[Deployment], arrays: Mapping[str, 
     `arrays` has the same numbers for arrays, each of which counts as one deployment.
     """
     # An index has the rows in the order of their status. Grouping by anything else would sort all of them.
-    ends = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
+    ends: dict[str, Count] = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
+    ends |= {
+        state: Count("pk", filter=_build_indexed_filter(condition))
+        for state, condition in ENDED_BY_OTHERS.items()
+    }
     queued = Q(status=Deployment.Status.PREPARING, queued_at__isnull=False)
     waiting = Count("pk", filter=queued | _build_indexed_filter(WAITS_FOR_MACHINE))
     lines: Iterable[Any] = (
@@ -274,6 +290,7 @@ def count_deployments_by_state(rows: QuerySet[Deployment], arrays: Mapping[str, 
             line[QUEUED] = rows.filter(
                 _build_waiting_filter()
             ).count()  # no index says which wait for other work
+        line[NOT_ANSWERING] = line[QUEUED]
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})
@@ -303,6 +320,15 @@ def load_deployment_listing(identity: Identity, query: Mapping[str, str]) -> Dep
     totals = count_deployments_by_state(rows, array_counts)
     if status == QUEUED:
         rows = rows.filter(_build_indexed_filter(_build_waiting_filter() | WAITS_FOR_MACHINE))
+        rows = rows.exclude(status=Deployment.Status.RUNNING)
+    elif status == NOT_ANSWERING:
+        rows = rows.filter(WAITS_FOR_MACHINE, status=Deployment.Status.RUNNING)
+    elif status in ENDED_BY_OTHERS:
+        rows = rows.filter(_build_indexed_filter(ENDED_BY_OTHERS[status]))
+    elif status == Deployment.Status.FAILED:
+        rows = rows.filter(status=status).exclude(
+            _build_indexed_filter(Q(reason_code__in=list(FAILURES_SHOWN_APART)))
+        )
     elif status == SLEEPING:
         rows = rows.filter(_build_sleeping_filter())
     elif status in ENDS:

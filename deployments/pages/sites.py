@@ -96,8 +96,8 @@ class PartLine:
 
     @property
     def lost(self) -> bool:
-        """Whether the site has been silent for so long that its part counts as lost."""
-        return self.part.lost_at is not None and self.part.state not in (
+        """Whether the site has shut down, or has been silent for so long that its part counts as lost."""
+        return bool(self.part.lost_at or self.part.left_at) and self.part.state not in (
             Part.State.REVERTING,
             Part.State.ENDED,
         )

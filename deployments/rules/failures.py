@@ -54,6 +54,7 @@ class Cause(StrEnum):
     EXITED = "exited"  # a service has exited with code 0
     DEPENDENCY_FAILED = "dependency_failed"
     NODE_LOST = "node_lost"
+    AGREEMENT_ENDED = "agreement_ended"  # its site and this one no longer work with each other
     REFUSED = "refused"  # its site has no room for it, or declines it
     STOPPED_THERE = (
         "stopped_there"  # its provider has ended it, although the orchestrator did not ask for that
@@ -155,7 +156,11 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "a machine that keeps reporting",
         "start it again when the machine is back, or let it move by itself (failure_recovery: redeploy)",
     ),
-    Cause.STOPPED_THERE: ("a site that keeps it running", "ask the operator of that site, or start it again"),
+    Cause.AGREEMENT_ENDED: ("an agreement with its machine's site", "continue on another machine: {start}"),
+    Cause.STOPPED_THERE: (
+        "a site that keeps it running",
+        "ask the machine's owner why, or continue: {start}",
+    ),
     Cause.LEASE_OVER: (
         "a site that hears from this one, and has guest hours",
         "let it move by itself (failure_recovery: redeploy), or continue: {start}",
@@ -194,16 +199,21 @@ DEFAULT_EXPLANATION = ("a service that runs without failure", LOG_HINT)
 MACHINE_CAUSES: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF, Cause.CACHE_FULL})
 # An instance with one of these causes may still run, so a later report of its machine counts.
 UNCONFIRMED_CAUSES: Final = frozenset({Cause.UNCONFIRMED, Cause.ABANDONED})
+# This site has given such an instance up, because it will not hear from its machine again.
+WRITTEN_OFF: Final = (Cause.NODE_LOST, Cause.AGREEMENT_ENDED)
+# Such an instance counts as failed, but people see it as stopped.
+STOPPED_BY_OTHERS: Final = (Cause.STOPPED_THERE, Cause.AGREEMENT_ENDED)
 ENDED_BY_PROVIDER: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
 # A provider has ended the instance by itself, and its report says why.
 GIVEN_BACK: Final = frozenset({*ENDED_BY_PROVIDER, Cause.EVICTED, Cause.SITE_OFFLINE})
 # After these ends, an instance needs another place.
-PLACE_LOST: Final = frozenset({*ENDED_BY_PROVIDER, Cause.EVICTED, Cause.NODE_LOST, Cause.GPU_FAILED})
+PLACE_LOST: Final = frozenset({*ENDED_BY_PROVIDER, *WRITTEN_OFF, Cause.EVICTED, Cause.GPU_FAILED})
 CAUSE_LABELS: Mapping[str, str] = {
     Cause.OOM_KILLED: "killed for memory",
     Cause.IDLE_GPUS: "idle GPUs",
     Cause.GPU_FAILED: "faulty GPU",
     Cause.NODE_LOST: "machine lost",
+    Cause.STOPPED_THERE: "stopped by its lender",
 }
 
 

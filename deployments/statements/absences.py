@@ -13,16 +13,20 @@ from node.pages.rules.local_time import format_clock_time
 
 @statement("waiting_for_machine")
 class WaitingForMachine(Statement):
-    """Work is on a machine that does not answer. If it has not announced that, the work may well run."""
+    """Work is on a machine that does not answer. If it `may_run`, it was running at the last contact."""
 
     machine: str
     since: datetime
     is_announced: bool
     shows_date: bool = False
+    may_run: bool = False
 
     def describe(self) -> str:
         state = "offline" if self.is_announced else "unreachable"
-        return f"waiting for {self.machine}, {state} since {format_clock_time(self.since, with_date=self.shows_date)}"
+        absence = f"{state} since {format_clock_time(self.since, with_date=self.shows_date)}"
+        if not self.may_run:
+            return f"waiting for {self.machine}, {absence}"
+        return f"{self.machine} has been {absence}; the work keeps running there unless the machine itself is off"
 
 
 @statement("services_written_off")
@@ -78,7 +82,9 @@ class SiteCountsAsLost(Statement):
     reason: Statement
 
     def describe(self) -> str:
-        return f"{self.site}: {self.reason}"
+        return (
+            str(self.reason) if isinstance(self.reason, SiteAgreementEnded) else f"{self.site}: {self.reason}"
+        )
 
 
 @statement("site_lease_over")
@@ -104,11 +110,14 @@ class SiteSilentTooLong(Statement):
 
 @statement("site_agreement_ended")
 class SiteAgreementEnded(Statement):
-    """This site no longer works with another one."""
+    """Two sites no longer work with each other."""
 
     site: str
+    by_other_site: bool = False
 
     def describe(self) -> str:
+        if self.by_other_site:
+            return f"{self.site} has ended its agreement with this site"
         return f"this site has ended its agreement with {self.site}"
 
 

@@ -42,6 +42,8 @@ class ServiceFailed(Statement):
         cause = self.end.cause
         if cause is Cause.EVICTED:
             return f"{subject} was {self.end}"
+        if cause is Cause.STOPPED_THERE:
+            return StoppedByLender(self.service, self.machine or "its machine", self.end.detail).describe()
         if cause in MACHINE_CAUSES:
             return f"{subject} ended: {self.end}"
         if cause is Cause.EXIT_CODE:
@@ -49,3 +51,28 @@ class ServiceFailed(Statement):
         if cause in (Cause.BUILD_FAILED, Cause.INSTALL_FAILED, Cause.START_FAILED, Cause.DEPENDENCY_FAILED):
             return f"{subject}: {self.end}"
         return f"{subject} failed: {self.end}" if cause or self.end.detail else f"{subject} failed"
+
+
+@statement("stopped_by_lender")
+class StoppedByLender(Statement):
+    """The site of a borrowed machine has ended a service or task. `detail` is that site's reason, if it gave one."""
+
+    service: str
+    machine: str
+    detail: str = ""
+
+    def describe(self) -> str:
+        stop = f"{self.service} was stopped by the lender of {self.machine}"
+        return f"{stop}: {self.detail}" if self.detail else stop
+
+
+@statement("ended_with_agreement")
+class EndedWithAgreement(Statement):
+    """A service or task has lost its borrowed machine with the agreement. `detail` says which site has ended that."""
+
+    service: str
+    machine: str
+    detail: str
+
+    def describe(self) -> str:
+        return f"{self.detail}, so {self.service} can no longer run on {self.machine}"

@@ -71,6 +71,7 @@ def format_deployment_state(deployment: answers.Deployment) -> str:
         deployment.get("outcome") or "",
         queued=waits,
         asleep=bool(deployment.get("asleep_at")),
+        reason_code=deployment.get("reason_code"),
     )
 
 

@@ -54,6 +54,7 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
             "path",
             "state",
             "offline",
+            "agreement_ended_at",
             "topics",
             "score",
             "blocked_at",

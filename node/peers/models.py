@@ -14,6 +14,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import ns_to_datetime
 from capabilities.statement_columns import StatedEvent
 from capabilities.token.rules.tokens import Token
+from node.pages.rules.states import derive_site_state
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
 from node.peers.rules.membership import Membership
 from node.peers.rules.multiaddr import get_transport_name, is_endpoint_address
@@ -160,6 +161,12 @@ class Peer(Recorded):
         editable=False,
         help_text="When the other site announced a shutdown. Emptied when that site is heard from again.",
     )
+    agreement_ended_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When this site learned that the other site has ended the agreement. Emptied by a new agreement.",
+    )
     rtt_ms = models.FloatField(
         "round-trip time",
         null=True,
@@ -245,6 +252,13 @@ class Peer(Recorded):
     def is_offline(self) -> bool:
         """Whether the site is unreachable, and has said that it shuts down."""
         return self.state == "unreachable" and self.left_at is not None
+
+    @property
+    def shown_state(self) -> str:
+        """The state for people."""
+        return derive_site_state(
+            self.state, offline=self.is_offline, agreement_ended=bool(self.agreement_ended_at)
+        )
 
 
 class PoolMemberQuerySet(models.QuerySet["PoolMember"]):

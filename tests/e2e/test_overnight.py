@@ -124,7 +124,7 @@ def suspend_lender(lender, borrower, guest):
         began = time.monotonic()
         wait_for_reason(borrower, "training", "unreachable since")
         assert "unreachable since" in borrower.cli("exec", "training", "--", "true", check=False).stderr
-        assert "Waiting" in borrower.cli("ps").stdout and "unreachable since" in read_page(guest, "/")
+        assert "Not answering" in borrower.cli("ps").stdout and "unreachable since" in read_page(guest, "/")
         wait_until(lambda: "waits for it: training" in list_notices(borrower), "the notice")
         wait_until(
             lambda: time.monotonic() - began > NUMBERS.node_suspended_s, "a gap that counts as a suspend"
@@ -196,7 +196,7 @@ def test_task_continues_elsewhere_with_its_volume_and_a_workspace_waits(sites, w
     wait_for_starts(borrower, "task", 2, "/data/starts")
     borrower.cli("stop", "task", "--grace", "0")
     wait_for_reason(borrower, "lab", "has taken it back until")
-    assert "Sleeping" in lender.cli("lending").stdout and "Sleeping guests" in read_page(
+    assert "Sleeping" in lender.cli("lending").stdout and "sleeping guests" in read_page(
         windows[0], "/lending/"
     )
     lender.cli("lending", "resume")

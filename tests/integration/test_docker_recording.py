@@ -6,9 +6,11 @@ import socket
 from collections.abc import Iterator
 
 import pytest
+from docker import DockerClient
 
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
+from deployments.storage.secret.rules.masking import NO_MASKS
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.executors.docker import executor
@@ -58,3 +60,26 @@ def test_followed_log_continues_when_its_recording_is_cut_off(
         break_off()
     rig.docker.stop(name, 20)
     assert text(batches) == b"second\n"
+
+
+def test_bar_goes_on_after_its_recording_is_cut_off_and_the_final_log_is_exact(
+    rig: Rig, docker_client: DockerClient, writers: list[RecordingWriter]
+) -> None:
+    script = (
+        "trap 'echo missed' USR1; trap 'printf \"\\rbar\"' USR2; trap 'echo; exit' TERM; "
+        "echo first; while :; do sleep 0.05; done"
+    )
+    name = rig.start("sh", "-c", script)
+    wait_for(lambda: rig.text(name) == "first\n", "the first line")
+    writers[0].connection.shutdown(socket.SHUT_RDWR)
+    wait_for(lambda: not writers[0].recording.is_growing, "the end of the recording")
+    (container,) = docker_client.containers.list(filters={"name": rig.docker._get_container_name(name)})
+    container.kill("SIGUSR1")
+    wait_for(lambda: rig.text(name) == "first\nmissed\n", "the line in the engine's log")
+
+    rig.docker.keep_log_live(name, NO_MASKS)
+    container.kill("SIGUSR2")
+    wait_for(lambda: rig.text(name) == "first\nmissed\n\rbar", "the bar, which the engine holds back")
+
+    rig.docker.stop(name, 20)
+    assert rig.text(name) == "first\nmissed\n\rbar\n"

@@ -281,6 +281,9 @@ class Streams(Protocol):
     ) -> Iterator[list[LogPiece]]:
         """Yield the log with the time and the stream of each piece. The search of `query` is ignored."""
 
+    def keep_log_live(self, execution_id: str, covers: SecretMasks) -> None:
+        """Make sure that new output reaches readers at once, also after a restart of this process."""
+
     def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
 

@@ -49,6 +49,9 @@ class BaseExecutor(Executor):
         """Yield nothing, because the executions have no log."""
         return iter(())
 
+    def keep_log_live(self, execution_id: str, covers: SecretMasks) -> None:
+        """Do nothing, because the log does not depend on this process."""
+
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Raise ExecutorError, because no command runs inside the executions."""
         raise ExecutorError(Cause.START_FAILED, f"the executor {self.name} has no terminals")

@@ -20,7 +20,7 @@ from deployments.lifecycle.allocation.services.checkpoints import (
 )
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG_TASK
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.services.series import wake_array
 from node.storage.selectors import find_current_storage, is_storage_in_use
 from node.storage.services import TEND
@@ -94,9 +94,7 @@ def _has_left_machine(instance: Allocation) -> bool:
     """Return whether a job continues without waiting for its machine, by its owner's choice or by its lease."""
     # A stopped job whose machine never answered its `start` has lost no attempt, so its results are still awaited.
     is_unanswered_start = instance.started_at is not None and not instance.execution_id
-    return instance.reason == Cause.ABANDONED or (
-        instance.reason == Cause.NODE_LOST and not is_unanswered_start
-    )
+    return instance.reason == Cause.ABANDONED or (instance.reason in WRITTEN_OFF and not is_unanswered_start)
 
 
 def _copy_to_site_storage(allocation_id: str) -> None:

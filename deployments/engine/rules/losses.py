@@ -19,7 +19,7 @@ from deployments.engine.subjects import Instance
 from deployments.remote.rules.leases import compute_lost_timeout
 from deployments.rules.failures import Cause
 from deployments.rules.states import PartState
-from deployments.statements.absences import OwnMachineLost, SiteLeaseOver, SiteSilent
+from deployments.statements.absences import OwnMachineLost, SiteAgreementEnded, SiteLeaseOver, SiteSilent
 from deployments.storage.recovery.rules import is_node_lease_expired
 
 
@@ -44,7 +44,7 @@ def mark_silent_sites_lost(facts: DeploymentFacts, now: datetime) -> Iterator[Ac
         listening_since = max(part.heard_at, facts.awake_at or part.heard_at)
         if part.lost_at is None and now - listening_since > timeout:
             silence = SiteSilent((now - part.heard_at).total_seconds(), part.trouble)
-            yield MarkLost(silence, site, part.name)
+            yield MarkLost(part.abandoned or silence, site, part.name)
 
 
 def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -65,7 +65,8 @@ def write_off_lost_instances(facts: DeploymentFacts, now: datetime) -> Iterator[
             lost_instances = tuple(instance for instance in instances if instance.leased)
             reason = SiteLeaseOver(part.name)
         if lost_instances:
-            yield WriteOff(reason, lost_instances, Cause.NODE_LOST)
+            cause = Cause.AGREEMENT_ENDED if isinstance(reason, SiteAgreementEnded) else Cause.NODE_LOST
+            yield WriteOff(reason, lost_instances, cause)
 
 
 def _is_fenced(facts: DeploymentFacts, instance: Instance) -> bool:

@@ -13,7 +13,7 @@ from deployments.engine.rules.batches import group_by_reason, group_instances, r
 from deployments.engine.rules.phases import BESIDE, NEW, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.events import News
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import AllocationStatus, Desired, Interruption
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
 from deployments.statements.launch import LostDuringLaunch
@@ -50,7 +50,7 @@ def can_relocate(instance: Instance) -> bool:
         return instance.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
     if instance.cause in (Cause.LEASE_OVER, Cause.EVICTED):
         return True
-    return instance.leased and instance.cause in (Cause.NODE_LOST, Cause.STOPPED_THERE, Cause.REFUSED)
+    return instance.leased and instance.cause in (*WRITTEN_OFF, Cause.STOPPED_THERE, Cause.REFUSED)
 
 
 def choose_displacement_news(retired: Iterable[Instance]) -> News | None:

@@ -34,7 +34,7 @@ from deployments.engine.rules.batches import group_instances
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Desired, Status
 from deployments.statements.placement import ReservationRefused
@@ -114,7 +114,7 @@ def activate_standbys(facts: DeploymentFacts, now: datetime) -> Iterator[Action]
             continue
         unplaced = (facts.current[name] for name in facts.missing if name in facts.current)
         primaries = [instance for instance in unplaced if instance.node == node]
-        lost = [instance for instance in primaries if instance.retired and instance.cause == Cause.NODE_LOST]
+        lost = [instance for instance in primaries if instance.retired and instance.cause in WRITTEN_OFF]
         if lost:
             reason: Statement = PrimaryLost(wording.format_host_name(facts, lost[0]))
         elif primaries and node in refused_nodes and facts.update is None:

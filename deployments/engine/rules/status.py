@@ -17,7 +17,7 @@ from deployments.engine.rules.startup import has_unconfirmed_commit
 from deployments.engine.subjects import Instance
 from deployments.remote.rules.leases import DEFAULT_LEASE
 from deployments.remote.rules.offline import explain_wait
-from deployments.rules.failures import Cause
+from deployments.rules.failures import STOPPED_BY_OTHERS, Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
 from deployments.statements.lists import combine_reasons
@@ -204,7 +204,8 @@ def _add_offline_machines(facts: DeploymentFacts, derived: DerivedStatus, now: d
         absence = facts.find_absence(instance)
         will_relocate = instance.leased or (instance.fenced and instance.machine.lost_at)
         if absence and not will_relocate:
-            wait_reasons.append(explain_wait(instance.machine.name, absence, now))
+            may_run = instance.status is AllocationStatus.RUNNING
+            wait_reasons.append(explain_wait(instance.machine.name, absence, now, may_run=may_run))
     if not wait_reasons:
         return derived
     reason = combine_reasons(*wait_reasons, None if derived.reason is StoredReason.KEEP else derived.reason)
@@ -307,5 +308,6 @@ def _derive_final_status(facts: DeploymentFacts) -> DerivedStatus:
     ]
     if not failed:
         return DerivedStatus(Status.COMPLETED, EverythingFinished(), None)
-    reason = wording.explain_failure(failed[0])
+    # The reason decides what people see, so a lender's stop must not hide a real failure.
+    reason = wording.explain_failure(min(failed, key=lambda instance: instance.cause in STOPPED_BY_OTHERS))
     return DerivedStatus(Status.FAILED, reason, reason, wording.build_failure_reasons(facts, failed))

@@ -31,7 +31,7 @@ from deployments.rules.states import (
     Status,
     UpdateState,
 )
-from deployments.statements.failures import ServiceFailed
+from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.launch import UnreadyService
 from deployments.statements.moves import Moving
 from deployments.statements.pauses import (
@@ -86,6 +86,10 @@ def format_host_name(facts: DeploymentFacts, instance: Instance) -> str:
 
 def explain_failure(instance: Instance) -> Statement:
     """Return that an instance has failed, and why."""
+    if instance.cause == Cause.STOPPED_THERE:
+        return StoppedByLender(instance.name, instance.machine.name, instance.detail)
+    if instance.cause == Cause.AGREEMENT_ENDED:
+        return EndedWithAgreement(instance.name, instance.machine.name, instance.detail)
     return ServiceFailed(instance.name, instance.end_cause)
 
 

@@ -19,6 +19,7 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.hosts.selectors import get_leader_node
 from node.models import Node
+from node.pages.rules.local_time import format_local_time
 from node.peers.models import Peer
 
 MACHINE_OFFLINE = "machine_offline"
@@ -33,8 +34,11 @@ class OfflineWork:
     whole_site: bool
 
     def describe(self) -> str:
-        """Return for which machine it waits."""
-        return str(explain_wait(self.instance.node.name, self.absence, timezone.now()))
+        """Return the words after "it is": on which machine it may run, or for which one it waits."""
+        machine, now = self.instance.node.name, timezone.now()
+        if self.instance.status == Allocation.Status.RUNNING:
+            return f"on {machine}, {self.absence.word} since {format_local_time(self.absence.since, now)}"
+        return str(explain_wait(machine, self.absence, now))
 
 
 def find_offline_time(node: Node) -> datetime | None:

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import Max, QuerySet
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
@@ -32,6 +32,7 @@ from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
 from node.pages.rules.formats import format_time_span
+from node.pages.rules.states import FAILURES_SHOWN_APART, get_state_label
 
 BATCH_SIZE: Final = 500
 MOVES: Final = (News.EVICTED, News.DISPLACED, News.GPU_FAILED)
@@ -97,6 +98,10 @@ def _build_end_notice(event: DeploymentEvent) -> DeploymentNotice | None:
     stop_request = _find_stop_request(deployment)
     if stop_request is not None and stop_request.actor == deployment.owner.did:
         return None
+    if deployment.outcome == Outcome.FAILED and deployment.reason_code in FAILURES_SHOWN_APART:
+        # The reason may quote the other site, whose words do not belong in a notice.
+        text = f"{get_state_label(deployment.shown)}. Its page says more."
+        return DeploymentNotice(Kind.FAILED, _build_incident_key(event)[0], "was stopped", text)
     if deployment.outcome == Outcome.FAILED:
         return DeploymentNotice(
             Kind.FAILED, _build_incident_key(event)[0], "has failed", _describe_failure(deployment)
@@ -104,7 +109,8 @@ def _build_end_notice(event: DeploymentEvent) -> DeploymentNotice | None:
     key = f"{deployment.pk}:{deployment.completed_at.timestamp()}"
     if stop_request is not None:
         return DeploymentNotice(Kind.ENDED, key, "was stopped", f"Cause: {stop_request.text}.")
-    ran_s = (deployment.completed_at - (deployment.running_at or deployment.created_at)).total_seconds()
+    ended_at = deployment.allocations.aggregate(last=Max("ended_at"))["last"] or deployment.completed_at
+    ran_s = max(0.0, (ended_at - (deployment.running_at or deployment.created_at)).total_seconds())
     return DeploymentNotice(Kind.ENDED, key, "has completed", f"It ran for {format_time_span(ran_s)}.")
 
 

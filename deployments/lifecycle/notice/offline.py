@@ -58,7 +58,8 @@ def _notify_owner(key: str, own_work: Sequence[OfflineWork], now: datetime) -> N
         key=key,
         title=f"{first.instance.node.name} is {first.absence.word}",
         text=f"It has been {first.absence.word} since {format_local_time(first.absence.since, now)}. "
-        f"This work waits for it: {names_text}. To give up waiting, stop the work on its page or with {DMS} stop.",
+        f"This work is on it, and may still be running: {names_text}. "
+        f"To give it up, stop the work on its page or with {DMS} stop.",
         path=build_deployment_path(first.instance.deployment_id) if len(names) == 1 else "/deployments/",
     )
 
@@ -67,7 +68,7 @@ def _notify_of_returns(awaited: Collection[str]) -> None:
     notices = Notice.objects.filter(kind__in=(Kind.SITE_LOST, Kind.NODE_LOST)).exclude(key="")
     for notice in notices.exclude(key__in=awaited).select_related("to"):
         if name := _find_name_if_online(notice):
-            text = "Work that has waited for it continues."
+            text = "The pages of its work are up to date again."
             notify_person(
                 notice.to,
                 Kind.BACK_ONLINE,

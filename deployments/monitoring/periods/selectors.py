@@ -17,7 +17,7 @@ from django.db.models.fields.json import KT
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import load_statement
 from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.spans import OPEN, SpanEnd, from_epoch_second
+from deployments.billing.cost.rules.spans import OPEN, SpanEnd, from_epoch_second, to_epoch_second
 from deployments.lifecycle.version.selectors import find_job_spec
 from deployments.models import AllocationAttempt, Charge, Deployment
 from deployments.monitoring.periods.rules.periods import (
@@ -31,12 +31,15 @@ from deployments.monitoring.periods.rules.periods import (
 )
 from deployments.monitoring.periods.rules.timeline import (
     MACHINE_OFF_CAUSES,
+    NO_CONTACT_CAUSES,
     TimelineEvent,
+    end_absences,
     iter_ended_local_runs,
     iter_reason_changes,
 )
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
+from deployments.rules.states import Desired
 from node.peers.selectors.names import SiteNames
 from node.workers.downtime import Downtime, list_downtimes
 
@@ -59,7 +62,7 @@ def load_job_periods(deployment: Deployment, now: datetime) -> JobPeriods:
     """Return the periods of a job, from its submission to its end or to now. Other deployments have none."""
     if find_job_spec(deployment) is None:
         return JobPeriods(())
-    until = max(deployment.completed_at or now, deployment.created_at)
+    until = max(_find_end_time(deployment) or now, deployment.created_at)
     events = _load_events(deployment)
     local, lent = _load_local_records(deployment, until), _load_lent_records(deployment, until)
     runs = [*_iter_pruned_runs(events, local.runs), *local.runs, *lent.runs]
@@ -70,6 +73,14 @@ def load_job_periods(deployment: Deployment, now: datetime) -> JobPeriods:
     if runs and deployment.events.count() >= NUMBERS.deployment_events_max:
         since = min(run.start for run in runs)  # earlier runs may be forgotten, and must not count as waiting
     return build_periods(runs, [*changes, *local.changes, *lent.changes], since, until)
+
+
+def _find_end_time(deployment: Deployment) -> datetime | None:
+    """Return when a job has ended. Its deployment only ends when this site learns of that, which may be much later."""
+    if deployment.completed_at is None:
+        return None
+    last = deployment.allocations.filter(desired=Desired.RUN).values_list("ended_at", flat=True).first()
+    return min(last or deployment.completed_at, deployment.completed_at)
 
 
 def _load_events(deployment: Deployment) -> list[TimelineEvent]:
@@ -97,11 +108,16 @@ def _load_local_records(deployment: Deployment, until: datetime) -> _Records:
         downtimes = list_downtimes(node_id, deployment.created_at, until)
         for run, cause in node_attempts:
             records.runs += cut_out(run, _list_standstills(run, cause, downtimes))
+        runs_ended_by_machine = [run for run, cause in node_attempts if cause in MACHINE_OFF_CAUSES]
         for downtime in downtimes:
-            records.changes += (
-                ReasonChange(downtime.start, PeriodState.MACHINE_OFF, machines=(name,)),
-                ReasonChange(downtime.end, PeriodState.MACHINE_OFF, applies=False, machines=(name,)),
+            # Only the end of a gap tells whether the machine was off, or just its worker.
+            was_suspended = not downtime.was_restarted and downtime.end != until
+            was_off = was_suspended or any(
+                run.start < downtime.start <= run.end for run in runs_ended_by_machine
             )
+            reason = PeriodState.MACHINE_OFF if was_off else PeriodState.NO_CONTACT
+            records.changes.append(ReasonChange(downtime.start, reason, machines=(name,)))
+            records.changes += end_absences(downtime.end, (name,))
     return records
 
 
@@ -113,7 +129,7 @@ def _list_standstills(
         downtime for downtime in downtimes if downtime.end > run.start and downtime.start < run.end
     ]
     standstills = [(downtime.start, downtime.end) for downtime in overlapping if not downtime.was_restarted]
-    if overlapping and (cause in MACHINE_OFF_CAUSES or cause == Cause.GONE):
+    if overlapping and cause in {*MACHINE_OFF_CAUSES, *NO_CONTACT_CAUSES, Cause.GONE}:
         standstills.append((overlapping[-1].start, run.end))
     return standstills
 
@@ -124,7 +140,8 @@ def _load_lent_records(deployment: Deployment, until: datetime) -> _Records:
     for site, name, start, end, end_reason in spans.values_list(
         "site", "machine_name", "start", "end", "end_reason"
     ):
-        ended_at = until if end == OPEN else from_epoch_second(end)
+        # The meter counts whole seconds, and their rest is no wait.
+        ended_at = until if end == OPEN or end >= to_epoch_second(until) else from_epoch_second(end)
         machine = Machine(name, site_names.name(site))
         records.runs.append(Period(PeriodState.RUNNING, from_epoch_second(start), ended_at, machine))
         if end_reason:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, Cause
+from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, WRITTEN_OFF, Cause
 from deployments.rules.reasons import ReasonLine, can_waiting_help
 
 CHANGE: Final = "change"
@@ -22,7 +22,7 @@ _TRANSIENT: Final = frozenset(
         *ENDED_BY_PROVIDER,
         Cause.KILLED,
         Cause.GONE,
-        Cause.NODE_LOST,
+        *WRITTEN_OFF,
         Cause.REFUSED,
         Cause.IDLE_GPUS,
         Cause.GPU_FAILED,

@@ -53,7 +53,11 @@ def _build_minimal_request() -> RequestedEnsemble:
 
 def list_lending_sites(*, refresh: bool) -> list[PoolSite]:
     """Return the sites that lend to this one, by name. With `refresh`, wait for new answers first."""
-    peers = list(Peer.objects.filter(did__in=select_sites_for_bids(_build_minimal_request())[0]))
+    peers = list(
+        Peer.objects.filter(
+            did__in=select_sites_for_bids(_build_minimal_request())[0], agreement_ended_at=None
+        )
+    )
     if due := [peer for peer in peers if refresh and cache.add(f"pool-asked:{peer.did}", 1, ASK_EVERY_S)]:
         with ThreadPoolExecutor(min(len(due), NUMBERS.bid_requests_at_once), "pool") as pool:
             for peer, answers, reason in pool.map(

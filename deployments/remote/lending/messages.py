@@ -88,6 +88,9 @@ class SleepingWork(Message):
     site: str = Field(alias="Site")
     machine: str = Field(alias="Machine")
     disk_bytes: int = Field(alias="DiskBytes", description="In its containers and volumes.")
+    paused: bool = Field(
+        False, alias="Paused", description="This site has interrupted it. Otherwise it sleeps."
+    )
 
 
 class SiteDisk(Message):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from uuid import UUID
 
-from django.db.models import Sum
+from django.db.models import Q, Sum
 from django.db.models.functions import TruncDate
 from django.utils import timezone
 
@@ -15,6 +15,7 @@ from capabilities.models import Identity
 from capabilities.token.rules.chains import implies
 from deployments.billing.usage.services import compute_uncounted_usage
 from deployments.models import Allocation, Deployment, Job, LendingPause, UsageHour
+from deployments.models.allocation import AWAITS_RESUME
 from deployments.models.deployment import PAUSED
 from deployments.placement.bids.services.rounds import REQUEST
 from deployments.remote.lending.disk import list_site_disks, sum_stored_bytes_by_node
@@ -69,7 +70,11 @@ def list_borrowing_sites() -> list[str]:
         for did, rights in load_peer_agreements().items()
         if any(implies(path, REQUEST) for path, _ in rights["they"])
     ]
-    return list(Peer.objects.filter(did__in=allowed, blocked_at=None).values_list("did", flat=True))
+    return list(
+        Peer.objects.filter(did__in=allowed, blocked_at=None, agreement_ended_at=None).values_list(
+            "did", flat=True
+        )
+    )
 
 
 def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
@@ -125,8 +130,11 @@ def _list_lent_work(viewer: Identity) -> list[LentWork]:
 
 def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
     guests = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    # A job that this site resumes by itself has not ended, so only its instance is marked.
+    awaits_resume = AWAITS_RESUME & Q(deployment__status__in=states.UNFINISHED)
     paused = guests.filter(
-        deployment__in=Deployment.objects.filter(PAUSED), status__in=states.ALLOCATION_TERMINAL
+        Q(deployment__in=Deployment.objects.filter(PAUSED)) | awaits_resume,
+        status__in=states.ALLOCATION_TERMINAL,
     )
     rows = list(paused.select_related("deployment", "owner", "node").defer("spec")[:INSTANCES_SHOWN])
     keys = {row.pk for row in rows}
@@ -149,6 +157,7 @@ def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
             site=str(row.owner),
             machine=row.node.name,
             disk_bytes=0,
+            paused=row.paused,
         )
         work.setdefault((row.deployment_id, row.node_id), entry).disk_bytes += disk_bytes[row.pk]
     return list(work.values())

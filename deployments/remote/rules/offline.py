@@ -43,10 +43,12 @@ class Absence(NamedTuple):
 
     @property
     def word(self) -> str:
-        """A machine is only called offline if it has said so. Otherwise its work may well be running."""
+        """A machine is only called offline if it has said so. Either way, its work may well be running."""
         return "offline" if self.is_announced else "unreachable"
 
 
-def explain_wait(machine: str, absence: Absence, now: datetime) -> Statement:
+def explain_wait(machine: str, absence: Absence, now: datetime, *, may_run: bool = False) -> Statement:
     """Return what lists, pages and refusals say about work on a machine that does not answer."""
-    return WaitingForMachine(machine, absence.since, absence.is_announced, not is_today(absence.since, now))
+    return WaitingForMachine(
+        machine, absence.since, absence.is_announced, not is_today(absence.since, now), may_run
+    )

@@ -50,8 +50,8 @@ def interpret_instance_report(
     given_back = report.given_back and observed.status == AllocationStatus.FAILED
     if stored.desired in UNWANTED or not (stopped or given_back):
         return observed
-    reason = report.given_back or job.reason or observed.detail or "stopped by its provider"
-    reason = reason.replace("\x00", "")[:4000]
+    given_reason = (report.given_back or job.reason).replace("\x00", "")[:4000]
+    reason = given_reason or observed.detail or "stopped by its provider"
     if report.interruption is Interruption.SITE_OFFLINE and not stored.may_run_again:
         return replace(observed, status=AllocationStatus.FAILED, reason=Cause.SITE_OFFLINE, detail=reason)
     # A provider that gives a whole job back only stops its instances, and so keeps their containers.
@@ -60,8 +60,9 @@ def interpret_instance_report(
         return replace(observed, status=AllocationStatus.TERMINATED, reason=Cause.EVICTED, detail=reason)
     if report.interruption is Interruption.EVICTED:
         return replace(observed, status=AllocationStatus.FAILED, reason=Cause.EVICTED, detail=reason)
-    cause = Cause.LEASE_OVER if report.given_back or job.lease_over else Cause.STOPPED_THERE
-    return replace(observed, status=AllocationStatus.FAILED, reason=cause, detail=reason)
+    if report.given_back or job.lease_over:
+        return replace(observed, status=AllocationStatus.FAILED, reason=Cause.LEASE_OVER, detail=reason)
+    return replace(observed, status=AllocationStatus.FAILED, reason=Cause.STOPPED_THERE, detail=given_reason)
 
 
 def _is_report_applicable(stored: StoredInstance, observed: ObservedState) -> bool:

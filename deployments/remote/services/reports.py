@@ -209,4 +209,4 @@ def record_report_undelivered(job: Job, reason: str, now: datetime) -> None:
 def stop_job_of_ended_site(job: Job) -> None:
     """Stop a job whose own site has ended the agreement. That site then fetches its last results."""
     if deployment := Deployment.objects.select_for_update(no_key=True).filter(pk=job.pk).first():
-        request_job_stop(deployment, SiteAgreementEnded(str(deployment.owner)))
+        request_job_stop(deployment, SiteAgreementEnded(str(deployment.owner), by_other_site=True))

@@ -15,6 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.selectors import get_site_context
 from deployments.lifecycle.allocation.services.kept_containers import list_result_holders
 from deployments.models import EXPECTED_TO_RUN, Allocation, Deployment, ResultsVersion
+from deployments.models.allocation import END_KNOWN_AT
 from deployments.rules import states
 from deployments.spec.formats.results import OmissionKind
 from node.machine.rules.quantities import format_byte_size
@@ -103,9 +104,9 @@ def format_unfetched_results(size_bytes: int) -> str:
 def build_continuable_filter() -> Q:
     """Return the condition for the versions with which an unfinished job would continue on their machine."""
     # An update retires an instance before its successor exists.
-    just_ended = Q(ended_at__gt=timezone.now() - timedelta(seconds=NUMBERS.files_clean_s))
+    just_ended = Q(known_end__gt=timezone.now() - timedelta(seconds=NUMBERS.files_clean_s))
     instances = (
-        Allocation.objects.alias(first_attempt=Coalesce("results_since", 0))
+        Allocation.objects.alias(first_attempt=Coalesce("results_since", 0), known_end=END_KNOWN_AT)
         .filter(
             (Q(current=True) & ~Q(desired=states.Desired.RETIRE)) | just_ended,
             deployment=OuterRef("allocation__deployment"),

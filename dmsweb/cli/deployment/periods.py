@@ -25,8 +25,10 @@ def print_periods(out: Output, job: answers.JobPeriods | None) -> None:
     """Print the time that a job has spent in each state on each machine. Print nothing before its first start."""
     if not (job and job["started_at"]):
         return
-    ran, waited = format_time_span(job["running_s"]), format_time_span(job["waiting_s"])
-    out.print_line(f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}")
+    unknown_s = job.get("unknown_s", 0.0)
+    ran, waited = format_time_span(job["running_s"]), format_time_span(job["waiting_s"] - unknown_s)
+    unknown = f", unknown for {format_time_span(unknown_s)}" if unknown_s else ""
+    out.print_line(f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}{unknown}")
     totals: dict[tuple[str, str], float] = defaultdict(float)
     for period in job["periods"]:
         totals[format_machine_name(period), period["label"]] += period["seconds"]

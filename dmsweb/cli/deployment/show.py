@@ -26,7 +26,7 @@ from dmsweb.client.metrics import fetch_metrics
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
-from node.pages.rules.states import get_state_label
+from node.pages.rules.states import NOT_ANSWERING, get_state_label
 
 if TYPE_CHECKING:
 
@@ -45,6 +45,12 @@ def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
     """Return the name, the state and the reason of a deployment, with its id below them."""
     heading = f"{deployment['name']}  {format_deployment_state(deployment)}  {deployment['reason']}"
     return f"{heading}\n{deployment['id']}"
+
+
+def _format_instance_state(instance: answers.Allocation, deployment: answers.DeploymentDetail) -> str:
+    state = instance.get("standing") or instance["status"]
+    is_unknown = state == "running" and deployment.get("waits_for_machine")
+    return get_state_label(NOT_ANSWERING if is_unknown else state)
 
 
 def format_reason_sentence(reason: Reason) -> str:
@@ -178,7 +184,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             out.print_line(f"waiting: place {document['queue_place']} of {document['queue_length']}{reason}")
         if progress := document.get("progress"):
             parts = (progress["description"], progress["words"], progress["postfix"])
-            out.print_line(f"progress: {' · '.join(filter(None, parts))}")
+            is_current = format_deployment_state(document) == get_state_label("running")
+            reported = "" if is_current else f" (as of {format_timestamp(progress['at'])})"
+            out.print_line(f"progress: {' · '.join(filter(None, parts))}{reported}")
         if price := document.get("price", {}).get("words"):
             out.print_line(f"price: {price}")
         for publication in document.get("public", ()):
@@ -196,7 +204,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             [
                 _format_service_name(allocation) + format_round_suffix(allocation),
                 format_machine_name(allocation),
-                get_state_label(allocation.get("standing") or allocation["status"]),
+                _format_instance_state(allocation, document),
                 # The person who stopped it wants to know that it had no time to end by itself.
                 allocation["progress"]
                 or (allocation["detail"] if allocation["reason"] == "killed" else allocation["reason"]),

@@ -152,7 +152,7 @@ def _print_lending(response: answers.LendingResponse, out: Output) -> None:
                 guest["Name"],
                 guest["Site"],
                 guest["Machine"],
-                get_state_label("sleeping"),
+                get_state_label("paused" if guest.get("Paused") else "sleeping"),
                 size,
             ]
         )

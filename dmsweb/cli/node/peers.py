@@ -16,7 +16,7 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.node.connection import connect_option, settle_consent
 from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
-from node.pages.rules.states import get_state_label
+from node.pages.rules.states import derive_site_state, get_state_label
 from node.peers.rules.invitations import SHARED_POOL_TEXT, describe_remaining_membership
 
 peers = create_command_group(
@@ -30,7 +30,13 @@ peers = create_command_group(
 def listing(peer: answers.PeerEntry) -> Cells:
     return {
         "name": peer["name"] or peer["did"][-12:],
-        "state": get_state_label("offline" if peer.get("offline") else peer["state"]),
+        "state": get_state_label(
+            derive_site_state(
+                peer["state"],
+                offline=bool(peer.get("offline")),
+                agreement_ended=bool(peer.get("agreement_ended")),
+            )
+        ),
         "via": _describe_transport(peer),
         "address": peer["host"],
         "rtt": f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",

@@ -45,6 +45,8 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Sleeping", "moon", "grey", ()),
     ("Paused", "player-pause", "grey", ("halted",)),
     ("Evicted", "player-pause", "grey", ()),
+    ("Stopped by lender", "player-stop", "grey", ("stopped_by_lender",)),
+    ("Agreement ended", "circle-dashed", "grey", ("agreement_ended",)),
     ("Cancelled", "player-stop", "grey", ()),
     ("Standby", "circle-dashed", "grey", ()),
     ("Ended", "circle-dashed", "grey", ()),
@@ -56,7 +58,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Finished", "circle-check", "green", ("completed",)),
     ("Healthy", "circle-check", "green", ()),
     ("Restarting", "refresh", "orange", ()),
-    ("Not answering", "alert-triangle", "orange", ("node lost", "site lost")),
+    ("Not answering", "alert-triangle", "orange", ("node lost", "site lost", "not_answering")),
     ("Unhealthy", "alert-triangle", "orange", ()),
     ("Stop not confirmed", "alert-triangle", "orange", ("unconfirmed",)),
     ("Failed", "circle-x", "red", ()),
@@ -150,6 +152,14 @@ STATES: Final[Mapping[str, StateDisplay]] = {
     for name in (word.lower(), *names)
 }
 
+NOT_ANSWERING: Final = "not_answering"
+# The status Failed also covers work that somebody else has ended. People see these states, by the reason's code.
+FAILURES_SHOWN_APART: Final[Mapping[str, str]] = {
+    "stopped_by_lender": "stopped_by_lender",
+    "ended_with_agreement": "agreement_ended",
+    "site_agreement_ended": "agreement_ended",
+}
+
 ACTIONS: Final[Mapping[str, ActionDisplay]] = {
     "deploy": ActionDisplay("Deploy", "rocket", "is deployed"),
     "open": ActionDisplay("Open", "external-link", "is open"),
@@ -180,18 +190,41 @@ def get_state_label(name: str) -> str:
 
 
 def derive_display_state(
-    status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False
+    status: str,
+    outcome: str = "",
+    *,
+    queued: bool = False,
+    asleep: bool = False,
+    reason_code: str | None = None,
 ) -> str:
     """Return the stored name that says most about a deployment: its status may hide a wait or a stop."""
-    if queued and status in ("Preparing", "Running", "Updating"):
+    if queued and status == "Running":
+        return NOT_ANSWERING  # only this site waits; the work may well run
+    if queued and status in ("Preparing", "Updating"):
         return "queued"
+    if status == "Failed":
+        return FAILURES_SHOWN_APART.get(reason_code or "", status)
     if outcome == "stopped" and asleep:
         return "sleeping"
     return outcome if status == "Completed" and outcome not in ("", "completed") else status
 
 
 def get_deployment_state_label(
-    status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False
+    status: str,
+    outcome: str = "",
+    *,
+    queued: bool = False,
+    asleep: bool = False,
+    reason_code: str | None = None,
 ) -> str:
     """Return the word for a deployment with this status and outcome."""
-    return get_state_label(derive_display_state(status, outcome, queued=queued, asleep=asleep))
+    return get_state_label(
+        derive_display_state(status, outcome, queued=queued, asleep=asleep, reason_code=reason_code)
+    )
+
+
+def derive_site_state(state: str, *, offline: bool, agreement_ended: bool) -> str:
+    """Return the stored name that says most about another site: its state only says whether it answers."""
+    if agreement_ended and state != "blocked":
+        return "agreement_ended"
+    return "offline" if offline else state

@@ -49,6 +49,7 @@ class PeerEntry(TypedDict):
     state: str
     reach: str
     offline: bool
+    agreement_ended: bool
     via: str
     path: str
     rtt_ms: float | None
@@ -217,6 +218,7 @@ def build_peer_entry(
         "state": peer.state,
         "reach": peer.state,
         "offline": peer.is_offline,
+        "agreement_ended": peer.agreement_ended_at is not None,
         "via": peer.way,
         "path": connection.path,
         "rtt_ms": connection.rtt_ms,

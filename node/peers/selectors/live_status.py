@@ -46,12 +46,15 @@ class PeerConnection(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """One site as a page shows it. `since`: when it was blocked; `score`: None where the host remembers nothing."""
+    """One site as a page shows it.
+
+    `since`: when it was blocked, or ended the agreement; `score`: None where the host remembers nothing.
+    """
 
     state: str
     reason: str
     since: datetime | None
-    is_offline: bool
+    shown_state: str
     way: str
     path: str
     connected_since: datetime | None
@@ -63,11 +66,6 @@ class PeerStatus:
     reasons: list[Deed] = field(default_factory=list)
     banned_until: datetime | None = None
     ban_reason: str = ""
-
-    @property
-    def shown_state(self) -> str:
-        """The state for people, who also see whether a silent site has said goodbye."""
-        return "offline" if self.is_offline else self.state
 
     @property
     def short_topics(self) -> str:
@@ -95,8 +93,8 @@ class PeerNetworkSnapshot:
         return PeerStatus(
             state=peer.state,
             reason=describe_stored_state(peer),
-            since=peer.blocked_at,
-            is_offline=peer.is_offline,
+            since=peer.blocked_at or peer.agreement_ended_at,
+            shown_state=peer.shown_state,
             way=peer.way,
             path=connection.path,
             connected_since=self.at - timedelta(seconds=live["connected_s"]) if live else None,
@@ -143,6 +141,8 @@ def describe_stored_state(peer: Peer) -> str:
     """Return the reason for the state that a site's row says."""
     if peer.blocked_at:
         return peer.blocked_reason
+    if peer.agreement_ended_at:
+        return "it has ended the agreement, and refuses this site until one invites the other again"
     return peer.last_error if peer.state == "unreachable" else STATE_REASONS[peer.state]
 
 

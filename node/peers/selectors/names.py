@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from functools import cached_property
 
-from capabilities.models import Identity
+from capabilities.models import Anchor, Identity
+from capabilities.selectors import CONTEXT
 from capabilities.services import get_did_suffix
 from node.models import Peer
 from node.selectors import get_own_site_name
@@ -30,9 +31,17 @@ class SiteNames:
         names = [get_own_site_name(), *(peer.name for peer in self._peers.values())]
         return Counter(name.casefold() for name in names)
 
+    @cached_property
+    def _former_names(self) -> dict[str, str]:
+        parted = Anchor.objects.filter(context=CONTEXT, kind__in=(Anchor.Kind.ENDED, Anchor.Kind.REMOVED))
+        sites = Identity.objects.filter(kind=Identity.Kind.PEER, did__in=parted.values("key"))
+        return dict(sites.values_list("did", "name"))
+
     def name(self, did: str) -> str:
         """Return the name of a site: its DID where it has no name here, and empty for this site."""
         peer = self.find_peer(did)
+        if peer is None and did and (former := self._former_names.get(did)):
+            return disambiguate_site_name(former, did) if self._name_counts[former.casefold()] else former
         if peer is None or not peer.name:
             return did
         return (

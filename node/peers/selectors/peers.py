@@ -61,6 +61,8 @@ def build_peer_listing(identity: Identity, params: Mapping[str, str]) -> PeerLis
         peers = peers.filter(named | Q(addresses__icontains=search) | Q(version=search))
     if state in STATES:
         peers = peers.filter(STATES[state])
+        if state != "blocked":
+            peers = peers.filter(agreement_ended_at=None)
     page = Paginator(peers, ROWS).get_page(params.get("page"))
     counts = outgoing_visible_to(identity).order_by().values_list("state").annotate(count=Count("pk"))
     outgoing_counts = dict(counts)
@@ -99,4 +101,6 @@ def build_peer_rows(
     third_party = list_third_party_access(peers)
     for row in rows:
         row["they"] = list(dict.fromkeys([*row["they"], *third_party.get(row["peer"].did, ())]))
+        if row["peer"].agreement_ended_at:  # its tokens are still here, but count for nothing
+            row |= {"we": [], "until": None}
     return rows

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from capabilities.models import Identity
 from node.actors import invocation
 from node.models import Peer
+from node.pages.rules.states import derive_site_state
 from node.peers.selectors.live_status import (
     PeerNetworkSnapshot,
     convert_did_to_peer_id,
@@ -32,7 +33,7 @@ REFUSED = {
     "unanswered": "accepted but not answered, because there were too many broadcasts",
 }
 # The order of the states on the page.
-ORDER = ("reachable", "unreachable", "unknown", "blocked")
+ORDER = ("reachable", "unreachable", "unknown", "agreement_ended", "blocked")
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +76,15 @@ def summarize_network(identity: Identity) -> NetworkSummary | None:
             "blocked_at",
             "last_seen_at",
             "last_error_at",
+            "agreement_ended_at",
         )
     )
     snapshot = take_network_snapshot()
     by_id = {convert_did_to_peer_id(peer.did): peer for peer in peers}
-    states = Counter(peer.state for peer in peers)
+    states = Counter(
+        derive_site_state(peer.state, offline=False, agreement_ended=bool(peer.agreement_ended_at))
+        for peer in peers
+    )
     transports = Counter(peer.way or "no address" for peer in peers)
     counts = host.fetch_gossip_counts()
     refused: Counter[str] = Counter()

@@ -40,6 +40,7 @@ from node.peers.services.endpoint import read_own_endpoint_address, store_peer_e
 from node.peers.services.peers import (
     accept_peer_release,
     issue_own_address_record,
+    record_agreement_state,
     record_clock_offset,
     record_peer_event,
     record_peer_seen,
@@ -134,6 +135,7 @@ def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
             sending.require_supported_release(peer)
         raise
     cache.delete(key)
+    record_agreement_state(peer, has_ended=False)
     return greeting
 
 

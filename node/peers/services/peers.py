@@ -130,6 +130,8 @@ def upsert_peer(record: AddressRecord, via: str) -> Peer:
     values: dict[str, object] = {}
     if via != Peer.Via.HELLO:
         values["via"] = via
+    if via in (Peer.Via.INVITED, Peer.Via.JOINED):
+        values["agreement_ended_at"] = None
     if peer.record_version <= record.issued_ns:
         values |= {
             "name": record.name.replace("\x00", ""),
@@ -221,6 +223,12 @@ def record_peer_shutdown(peer: Peer, now: datetime) -> None:
     """Record that the site has said goodbye. It counts as offline until it is heard of again."""
     Peer.objects.filter(pk=peer.pk).update(left_at=now)
     record_peer_failure(peer, SiteShutDown())
+
+
+def record_agreement_state(peer: Peer, *, has_ended: bool) -> None:
+    """Record what the site's answer says: that it has ended the agreement, or that it accepts this site again."""
+    if has_ended != (peer.agreement_ended_at is not None):
+        _update_peer(peer, {"agreement_ended_at": timezone.now() if has_ended else None})
 
 
 def _update_peer(peer: Peer, values: dict[str, object]) -> None:

@@ -29,7 +29,12 @@ from node.actors.rules.inboxes import parse_signed_reply
 from node.logger.rules.spans import TRACES, add_span_event, carried
 from node.models import Peer
 from node.outside import get_transport
-from node.peers.exclusions import find_outdated_peer, require_agreement_not_ended, require_not_blocked
+from node.peers.exclusions import (
+    find_outdated_peer,
+    is_agreement_end,
+    require_agreement_not_ended,
+    require_not_blocked,
+)
 from node.peers.rules.addresses import append_certificate_pin, validate_site_url
 from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.rules.endpoint import EndpointAddress, order_with_endpoint
@@ -47,6 +52,7 @@ from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import (
     TEXT_MAX,
     accept_peer_release,
+    record_agreement_state,
     record_peer_failure,
     record_peer_seen,
     record_response_origin,
@@ -370,6 +376,8 @@ def recording_failure(to: Destination) -> Iterator[None]:
             )
         raise
     except RefusedThere as refused:
+        if to.peer is not None and is_agreement_end(refused):
+            record_agreement_state(to.peer, has_ended=True)
         _raise_for_clock_skew(refused, to)
         raise
 

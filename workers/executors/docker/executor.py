@@ -538,14 +538,20 @@ class DockerExecutor(BaseExecutor):
         recording, container = self._get_recording(execution_id), self._get_container_name(execution_id)
         if not recording.exists:
             return logs.read_engine_log(self._engine, container, query, stopped, recording.begins)
-
-        def runs() -> bool:
-            document = self._find_container(execution_id)
-            return bool(document and document["State"].get("Running"))
-
+        is_running = partial(self._is_container_running, execution_id)
         return recorded.read_recording(
-            self._engine, container, recording, query, is_running=runs, stopped=stopped
+            self._engine, container, recording, query, is_running=is_running, stopped=stopped
         )
+
+    def keep_log_live(self, execution_id: str, covers: SecretMasks) -> None:
+        """Attach to a task's container again if its recording has broken off, as in a restart of the site."""
+        recording, container = self._get_recording(execution_id), self._get_container_name(execution_id)
+        is_running = partial(self._is_container_running, execution_id)
+        recorded.continue_recording(self._engine, container, recording, covers, is_running)
+
+    def _is_container_running(self, execution_id: str) -> bool:
+        document = self._find_container(execution_id)
+        return bool(document and document["State"].get("Running"))
 
     def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder of the container as a tar archive, also of an ended one."""

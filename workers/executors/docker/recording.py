@@ -4,6 +4,10 @@ The engine processes each line of its own log several times until a reader gets 
 container. This process therefore attaches to the container before its start, as `docker run` does, and one thread
 writes the output into the files of `shim.RotatingLog`. The engine keeps its log as well. If this process is killed,
 readers take the rest from there, after skipping as many bytes as are recorded here.
+
+The engine holds a line back until it ends or has 16 KiB, so a progress bar stands still there for minutes. A recording
+that has broken off is therefore continued in a copy. That copy lacks the start of the line that the engine was holding
+back, so it only serves while the container runs, and never a reader that needs every byte.
 """
 
 from __future__ import annotations
@@ -17,9 +21,9 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -28,7 +32,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.redraws import drop_overdrawn_pieces
 from deployments.access.logs.text import LogPiece
 from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, StreamReplacer
-from node.workers.locks import is_file_locked
+from node.workers.locks import hold_file_lock, is_file_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
@@ -42,6 +46,7 @@ from workers.streams.log.files import NAMES
 
 READ_BYTES = 1 << 18
 WHOLE, LOCK = "whole", "lock"
+CONTINUATION = "continuation"
 END_S = 2.0
 PAUSE_S = 0.01
 
@@ -76,12 +81,20 @@ class Recording:
         except OSError:
             return False
 
+    @property
+    def continuation(self) -> Recording:
+        """The copy that goes on after this recording has broken off."""
+        return Recording(self.folder / CONTINUATION, self.begins)
+
     def remove(self) -> None:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
 class RecordingWriter:
-    """Reads the engine's frames from one attached container, and appends their payloads to its two logs."""
+    """Reads the engine's frames from one attached container, and appends their payloads to its two logs.
+
+    With `earlier`, the logs begin with a copy of that recording.
+    """
 
     def __init__(
         self,
@@ -90,16 +103,23 @@ class RecordingWriter:
         buffered: bytes,
         ended: Callable[[], bool],
         covers: SecretMasks = NO_MASKS,
+        earlier: Recording | None = None,
     ) -> None:
         self.recording = Recording(folder)
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True, mode=0o700)
         self._lock = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
+        if earlier is not None:
+            for path in earlier.folder.glob("std*"):
+                shutil.copy(path, folder)
         limit = 2 * NUMBERS.log_max_bytes
         self._logs = {
             number: RotatingLog(str(folder / f"{name}.log"), limit) for number, name in NAMES.items()
         }
+        if earlier is not None:
+            for number, written in logfiles.measure_written_logs(folder)[0].items():
+                self._logs[number].before = written - self._logs[number].size
         self._ended = ended
         self._redactor = StreamReplacer(covers.pairs) if covers.pairs else None
         self._last_stream = 0
@@ -140,17 +160,22 @@ class RecordingWriter:
             self._write(stream, b"".join(parts))
         del self._rest[:start]
 
-    def _write(self, number: int, payload: bytes) -> None:
+    def write_pieces(self, pieces: list[LogPiece]) -> None:
+        """Write output that has its times already."""
+        for at_ns, number, payload in pieces:
+            self._write(number, payload, at_ns)
+
+    def _write(self, number: int, payload: bytes, at_ns: int = 0) -> None:
         if self._redactor is None:
-            self._store(number, payload)
+            self._store(number, payload, at_ns)
             return
         # A few bytes may have to wait for the next frame. Their time is then that of their writing.
         for _, _, hidden in self._redactor.feed((0, number, payload)):
-            self._store(number, hidden)
+            self._store(number, hidden, at_ns)
 
-    def _store(self, number: int, payload: bytes) -> None:
+    def _store(self, number: int, payload: bytes, at_ns: int = 0) -> None:
         if log := self._logs.get(number):
-            log.write(payload, time.time_ns(), switched=number != self._last_stream)
+            log.write(payload, at_ns or time.time_ns(), switched=number != self._last_stream)
             self._last_stream = number
 
     def close(self) -> None:
@@ -202,9 +227,16 @@ RECORDER = Recorder()
 
 
 def start_recording(
-    engine: Engine, container: str, folder: Path, covers: SecretMasks = NO_MASKS
+    engine: Engine,
+    container: str,
+    folder: Path,
+    covers: SecretMasks = NO_MASKS,
+    earlier: Recording | None = None,
 ) -> RecordingWriter | None:
-    """Begin to record the output of the container; None when the engine does not permit it."""
+    """Begin to record the output of the container; None when the engine does not permit it.
+
+    With `earlier`, the container runs already, and the new recording begins with its output so far.
+    """
 
     def ended() -> bool:
         until = time.monotonic() + END_S
@@ -223,14 +255,34 @@ def start_recording(
         connection, buffered = open_hijacked_stream(engine, path, {})
     except ExecutorError:
         return None
-    try:
-        writer = RecordingWriter(folder, connection, buffered, ended, covers)
-        RECORDER.add(writer)
-    except OSError:
-        connection.close()
-        shutil.rmtree(folder, ignore_errors=True)
-        return None
+    until_now = LogQuery(until=datetime.now(UTC))
+    with ExitStack() as undo:
+        undo.callback(shutil.rmtree, folder, ignore_errors=True)
+        undo.callback(connection.close)
+        try:
+            writer = RecordingWriter(folder, connection, b"", ended, covers, earlier)
+            undo.callback(writer.close)
+            if earlier is not None:
+                for batch in _read_unrecorded(engine, container, earlier, until_now, lambda: False):
+                    writer.write_pieces(batch)
+            writer.write_frames(buffered)
+            RECORDER.add(writer)
+        except (OSError, ExecutorError):
+            return None
+        undo.pop_all()
     return writer
+
+
+def continue_recording(
+    engine: Engine, container: str, recording: Recording, covers: SecretMasks, is_running: Callable[[], bool]
+) -> None:
+    """Start the continuation of a recording that has broken off, unless some process writes it already."""
+    if not recording.exists or recording.is_complete or recording.is_growing:
+        return
+    # The lock also makes other readers wait until the copy has caught up.
+    with suppress(OSError), hold_file_lock(recording.folder / f"{CONTINUATION}.lock"):
+        if not recording.continuation.is_growing and is_running():
+            start_recording(engine, container, recording.continuation.folder, covers, recording)
 
 
 def read_recording(
@@ -247,6 +299,10 @@ def read_recording(
     ExecutorError `gone` when the container was removed meanwhile.
     """
     logs.resolve_stream_numbers(query)
+    # Whoever follows stdout alone may pipe it into a file, as `run` does.
+    needs_every_byte = query.follow and query.stream == "stdout" and not query.omit_redraws
+    if not needs_every_byte and recording.continuation.is_growing and is_running():
+        recording = recording.continuation
     grows = recording.is_growing
     while grows and not query.follow and not is_running() and not stopped():
         time.sleep(PAUSE_S)  # the container has ended, and its last output is still being recorded

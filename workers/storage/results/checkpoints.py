@@ -13,14 +13,14 @@ from deployments.lifecycle.allocation.services.checkpoints import (
     list_continuable_versions,
 )
 from deployments.models import Allocation, ResultsVersion
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.statements.results import ResultsLost
 from deployments.storage.results.retention import is_handed_over
 from workers.storage.results.conversion import convert_archives
 from workers.storage.results.store import is_version_here
 
 # After these ends, a job's newest results may never come. It continues with the newest that this site has.
-RESULTS_LOST_CAUSES: Final = frozenset({Cause.ABANDONED, Cause.NODE_LOST, Cause.STOPPED_THERE})
+RESULTS_LOST_CAUSES: Final = frozenset({Cause.ABANDONED, *WRITTEN_OFF, Cause.STOPPED_THERE})
 
 
 def choose_checkpoint(instance: Allocation) -> tuple[str | None, Statement | None]:

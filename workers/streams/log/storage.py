@@ -93,6 +93,7 @@ def read_live_log(
     covers = load_secret_masks(allocation)
     if query.follow:
         close_database_connection()
+    executor.keep_log_live(allocation.execution_id, covers)
     yield from covers.mask_log(executor.read_log_pieces(allocation.execution_id, query, stopped))
 
 

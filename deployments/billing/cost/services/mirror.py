@@ -24,12 +24,12 @@ from deployments.billing.cost.rules.spans import (
 from deployments.billing.cost.services.charges import build_instance_charge, format_charge_key, store_charges
 from deployments.models import Allocation, Charge, Part
 from deployments.remote.rules.offline import resolve_offline_limit_s
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import ALLOCATION_TERMINAL
 from node.volume.person_keys import derive_person_key
 
 # An instance that has ended here for these causes may still run at its provider.
-UNHEARD: Final = (Cause.UNCONFIRMED, Cause.NODE_LOST)
+UNHEARD: Final = (Cause.UNCONFIRMED, *WRITTEN_OFF)
 # A provider cannot fill the table: an instance has so many spans, and one more in each such time.
 SPANS_AT_FIRST: Final = 100
 SPAN_EVERY: Final = timedelta(minutes=1)

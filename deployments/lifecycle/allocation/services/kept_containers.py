@@ -13,6 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Allocation, Deployment
+from deployments.models.allocation import END_KNOWN_AT
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.limits import compute_resource_limits
@@ -48,13 +49,17 @@ def list_startable_deployments() -> QuerySet[Deployment]:
 
     They are expected to run, have kept containers, or have a job that has recently ended without finishing.
     """
-    unfinished_jobs = Allocation.objects.filter(
-        current=True,
-        resume__isnull=False,
-        deployment__series="",
-        deployment__delete_wanted=False,
-        ended_at__gt=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s),
-    ).exclude(Q(status=Allocation.Status.COMPLETED) | Q(deployment__job__is_deleted=True))
+    unfinished_jobs = (
+        Allocation.objects.alias(known_end=END_KNOWN_AT)
+        .filter(
+            current=True,
+            resume__isnull=False,
+            deployment__series="",
+            deployment__delete_wanted=False,
+            known_end__gt=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s),
+        )
+        .exclude(Q(status=Allocation.Status.COMPLETED) | Q(deployment__job__is_deleted=True))
+    )
     return Deployment.objects.filter(
         EXPECTED_TO_RUN
         | Q(pk__in=list_resumable_allocations().values("deployment"))

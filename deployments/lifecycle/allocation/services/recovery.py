@@ -169,6 +169,7 @@ def schedule_next_attempt(
         execution_id=row.execution_id,
         restart_at=now + timedelta(seconds=pause_s),
         ended_at=None,
+        end_reported_at=None,
         exit_code=None,
         health="",
         health_failures=0,

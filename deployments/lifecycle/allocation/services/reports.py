@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, TypeVar
@@ -220,17 +220,25 @@ def _store_ends(ends: Sequence[tuple[Allocation, EndedReport]], now: datetime) -
             Allocation.objects.filter(pk=row.pk).update(attempt=row.attempt, execution_id=row.execution_id)
             create_attempt_rows([row])
     judged = [(row, report.ending, _judge_end(row, report.ending)) for row, report in ends]
-    alike = defaultdict[tuple[Status, Cause, str, int | None, bool], list[str]](list)
+    alike = defaultdict[tuple[Status, Cause, str, int | None, bool], dict[str, datetime]](dict)
     for row, ending, verdict in judged:
-        alike[verdict.status, verdict.cause, ending.detail, ending.exit_code, ending.had_oom_kill].append(
-            row.pk
+        columns = verdict.status, verdict.cause, ending.detail, ending.exit_code, ending.had_oom_kill
+        alike[columns][row.pk] = _choose_end_time(row, ending, now)
+    for (status, cause, detail, exit_code, had_oom_kill), end_times in alike.items():
+        end = {"detail": detail, "exit_code": exit_code}
+        Allocation.objects.filter(pk__in=end_times).update(
+            status=status,
+            reason=cause,
+            had_oom_kill=had_oom_kill,
+            progress="",
+            progress_kind=None,
+            ended_at=_select_end_time("pk", end_times),
+            end_reported_at=now,
+            **end,
         )
-    for (status, cause, detail, exit_code, had_oom_kill), keys in alike.items():
-        end = {"detail": detail, "exit_code": exit_code, "ended_at": now}
-        Allocation.objects.filter(pk__in=keys).update(
-            status=status, reason=cause, had_oom_kill=had_oom_kill, progress="", progress_kind=None, **end
+        AllocationAttempt.objects.filter(allocation__in=end_times, ended_at=None).update(
+            cause=cause, ended_at=_select_end_time("allocation", end_times), **end
         )
-        AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None).update(cause=cause, **end)
     final = [
         row for row, ending, verdict in judged if not _record_end_and_try_restart(row, ending, verdict, now)
     ]
@@ -243,6 +251,17 @@ def _store_ends(ends: Sequence[tuple[Allocation, EndedReport]], now: datetime) -
         release_reservations(keys)
     for deployment_id in {row.deployment_id for row in final if row.awaited_to_end}:
         wake_restarting_group(deployment_id)
+
+
+def _choose_end_time(row: Allocation, ending: ExecutionEnd, now: datetime) -> datetime:
+    """Return when an attempt has ended. That is long ago if the site was down, or large results were stored first."""
+    if ending.at is None or row.started_at is None or row.status != Status.RUNNING:
+        return now
+    return min(max(ending.at, row.started_at), now)
+
+
+def _select_end_time(key_field: str, end_times: Mapping[str, datetime]) -> Case:
+    return Case(*(When(**{key_field: key}, then=Value(at)) for key, at in end_times.items()))
 
 
 def _record_end_and_try_restart(

@@ -17,6 +17,7 @@ class PeriodState(StrEnum):
     RUNNING = "running"
     STOPPED = "stopped"
     MACHINE_OFF = "machine_off"
+    NO_CONTACT = "no_contact"  # the job may have run
     EVICTED = "evicted"
     QUEUED = "queued"
     WAITING = "waiting"  # for a start or a move, or for an unknown reason
@@ -31,6 +32,7 @@ _LABELS: Final = {
     PeriodState.RUNNING: "running",
     PeriodState.STOPPED: "stopped",
     PeriodState.MACHINE_OFF: "the machine was off",
+    PeriodState.NO_CONTACT: "no contact with the machine",
     PeriodState.EVICTED: "its owner used the machine",
     PeriodState.QUEUED: "in the queue",
     PeriodState.WAITING: "starting or waiting",
@@ -87,14 +89,24 @@ class JobPeriods:
         return next((period.start for period in self.periods if period.state is PeriodState.RUNNING), None)
 
     @property
+    def ended_at(self) -> datetime | None:
+        """The end of the last period."""
+        return max((period.end for period in self.periods), default=None)
+
+    @property
     def running_s(self) -> float:
         """For how long it ran, on all machines together."""
         return self.sum_seconds(PeriodState.RUNNING)
 
     @property
     def waiting_s(self) -> float:
-        """For how long it did not run."""
-        return sum(period.seconds for period in self.periods if period.state is not PeriodState.RUNNING)
+        """For how long it is known not to have run."""
+        return sum(map(self.sum_seconds, set(PeriodState) - {PeriodState.RUNNING, PeriodState.NO_CONTACT}))
+
+    @property
+    def unknown_s(self) -> float:
+        """For how long this site does not know whether it ran."""
+        return self.sum_seconds(PeriodState.NO_CONTACT)
 
     def sum_seconds(self, state: PeriodState) -> float:
         """Return the time that the job has spent in a state."""

@@ -9,7 +9,7 @@ from typing import Final
 
 from capabilities.rules.statements import Statement
 from deployments.monitoring.periods.rules.periods import Machine, Period, PeriodState, ReasonChange
-from deployments.rules.failures import Cause
+from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import TERMINAL
 from deployments.statements.absences import ServicesWrittenOff, SiteCountsAsLost, WaitingForMachine
 from deployments.statements.attempts import (
@@ -31,10 +31,11 @@ from deployments.statements.queue import LeftQueue, Queued
 from deployments.statements.replacement import ServicesRetired
 
 # An attempt with one of these causes has ended with its machine, which may be long before anybody noticed.
-MACHINE_OFF_CAUSES: Final = frozenset(
-    {Cause.ENGINE_RESTARTED, Cause.CUT_OFF, Cause.NODE_LOST, Cause.UNCONFIRMED, Cause.ABANDONED}
-)
-_MACHINE_REASONS: Final = (PeriodState.MACHINE_OFF, PeriodState.EVICTED)
+MACHINE_OFF_CAUSES: Final = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
+# An attempt with one of these causes counts as ended, although its machine has not said so.
+NO_CONTACT_CAUSES: Final = frozenset({*WRITTEN_OFF, Cause.UNCONFIRMED, Cause.ABANDONED})
+ABSENCES: Final = (PeriodState.MACHINE_OFF, PeriodState.NO_CONTACT)
+_MACHINE_REASONS: Final = (*ABSENCES, PeriodState.EVICTED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,19 +62,24 @@ def iter_reason_changes(event: TimelineEvent) -> Iterator[ReasonChange]:
         case ServiceStarted():
             yield from (ReasonChange(at, reason, applies=False) for reason in _MACHINE_REASONS)
         case WaitingForMachine(machine=machine, since=since):
-            yield ReasonChange(since, PeriodState.MACHINE_OFF, machines=(machine,))
+            yield ReasonChange(since, PeriodState.NO_CONTACT, machines=(machine,))
         case ServicesUnreachable(machine=machine):
-            yield ReasonChange(at, PeriodState.MACHINE_OFF, machines=(machine,), ends_run=True)
+            yield ReasonChange(at, PeriodState.NO_CONTACT, machines=(machine,), ends_run=True)
         case LendingSiteShutDown(machines=machines) | SiteCountsAsLost(machines=machines):
-            yield ReasonChange(at, PeriodState.MACHINE_OFF, machines=machines)
+            yield ReasonChange(at, PeriodState.NO_CONTACT, machines=machines)
         case ServicesReachable(machine=machine):
-            yield ReasonChange(at, PeriodState.MACHINE_OFF, applies=False, machines=(machine,))
+            yield from end_absences(at, (machine,))
         case LendingSiteReturned(machines=machines):
-            yield ReasonChange(at, PeriodState.MACHINE_OFF, applies=False, machines=machines)
+            yield from end_absences(at, machines)
         case ServicesPaused() | DeploymentPaused() | ServicesRetired() | ServicesWrittenOff() as statement:
             yield from _explain_end(at, statement.cause, statement.machines)
         case AttemptFailed() | ServiceStopped() | ServicePending() as statement:
             yield from _explain_end(at, event.cause, (statement.machine,))
+
+
+def end_absences(at: datetime, machines: tuple[str, ...]) -> list[ReasonChange]:
+    """Return the changes for machines that answer again."""
+    return [ReasonChange(at, reason, applies=False, machines=machines) for reason in ABSENCES]
 
 
 def _explain_end(at: datetime, cause: str | None, machines: tuple[str, ...]) -> Iterator[ReasonChange]:
@@ -81,6 +87,8 @@ def _explain_end(at: datetime, cause: str | None, machines: tuple[str, ...]) -> 
         yield ReasonChange(at, PeriodState.EVICTED, machines=machines, ends_run=True)
     elif cause in MACHINE_OFF_CAUSES:
         yield ReasonChange(at, PeriodState.MACHINE_OFF, machines=machines, ends_run=True)
+    elif cause in NO_CONTACT_CAUSES:
+        yield ReasonChange(at, PeriodState.NO_CONTACT, machines=machines, ends_run=True)
 
 
 def iter_ended_local_runs(events: Iterable[TimelineEvent]) -> Iterator[Period]:

@@ -105,9 +105,9 @@ def test_instances_on_a_lost_site_fail_once_either_side_ends_the_agreement(
         make_messages_due(deployment)
     lose_sites(deployment)
     row = Allocation.objects.get()
-    assert (row.status, row.reason) == ("failed", "node_lost")
-    assert "has ended" in row.detail
-    assert again(deployment).status != states.RUNNING
+    assert (row.status, row.reason) == ("failed", "agreement_ended")
+    assert row.detail.startswith("this site has ended") is (by == "here")
+    assert (again(deployment).status, deployment.shown) == (states.FAILED, "agreement_ended")
 
 
 def test_redeployed_instance_gets_a_new_deadline(here: LocalSite, there: FakeProvider) -> None:

@@ -10,10 +10,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.billing.cost.rules.spans import to_epoch_second
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import AllocationAttempt
 from deployments.monitoring.periods import selectors
+from deployments.monitoring.periods.api import JobPeriodsSerializer
 from deployments.monitoring.periods.selectors import load_job_periods
+from deployments.rules.failures import Cause
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, machine
 from tests.support.deployments.fake_provider import again, deliver_report, start_remote_deployment
@@ -85,12 +89,27 @@ def test_own_job_stands_still_in_a_suspend_but_not_while_only_the_site_is_stoppe
 def test_own_job_ends_with_the_power_cut_and_not_when_that_is_noticed(machine, own_job):
     machine.passes(8 * HOUR)
     record_lost_nodes(timezone.now())
-    assert list_hours(own_job) == [("running", 2), ("machine_off", 8)]
+    assert list_hours(own_job) == [("running", 2), ("no_contact", 8)]
 
     instance = own_job.allocations.get()
     handle_node_heartbeat(instance.node, timezone.now(), starting=True)
     factories.report_ended(instance, "engine_restarted", None)
     assert list_hours(own_job) == [("running", 2), ("machine_off", 8)]
+
+
+def test_job_that_ends_while_its_site_is_down_ends_at_that_time(machine, own_job):
+    instance = own_job.allocations.get()
+    machine.passes(HOUR)
+    ending = ExecutionEnd(Cause.COMPLETED, "", 0, timezone.now())
+    machine.passes(8 * HOUR)
+    handle_node_heartbeat(instance.node, timezone.now(), starting=True)
+    record_allocation_end(instance, ending)
+    deployment_advance(own_job.pk)
+
+    assert list_hours(own_job) == [("running", 3)]
+    instance.refresh_from_db()
+    assert instance.ended_at == ending.at
+    assert round((instance.end_known_at - ending.at).total_seconds() / HOUR) == 8
 
 
 def test_run_whose_attempt_was_pruned_is_read_from_the_timeline(machine, own_job):
@@ -127,9 +146,12 @@ def test_lender_fills_in_the_night_in_which_this_site_was_off(machine, there, le
     assert list_hours(lent_job) == [("running", 1), (first, 2), ("running", 3), (second, 4), ("running", 2)]
 
 
-def test_silent_lender_counts_as_off_until_it_reports_that_the_job_ran(machine, there, lent_job):
+def test_silent_lender_leaves_the_time_unknown_until_it_reports_that_the_job_ran(machine, there, lent_job):
     switch_off(machine, there, 8 * HOUR)
-    assert list_hours(lent_job) == [("machine_off", 8)]
+    assert list_hours(lent_job) == [("no_contact", 8)]
+    document = JobPeriodsSerializer(load_job_periods(again(lent_job), timezone.now())).data
+    assert document["periods"][-1]["state"] == "machine_off"
+    assert round(document["unknown_s"] / HOUR) == round(document["waiting_s"] / HOUR) == 8
 
     report_spans(there, lent_job, [(0, None)])
     assert list_hours(lent_job) == [("running", 8)]

@@ -58,12 +58,12 @@ def list_ends(job):
         ),
         pytest.param(
             [(2, PAUSED), (4, SHUT_DOWN), (6, RETURNED)],
-            [("evicted", 4), ("machine_off", 6), ("evicted", 8)],
+            [("evicted", 4), ("no_contact", 6), ("evicted", 8)],
             id="switched off during an eviction",
         ),
         pytest.param(
             [(3, WaitingForMachine("pc", at(2), is_announced=False)), (7, RETURNED)],
-            [("machine_off", 7), ("waiting", 8)],
+            [("no_contact", 7), ("waiting", 8)],
             id="power cut",
         ),
         pytest.param(
@@ -86,7 +86,7 @@ def test_gap_between_two_runs_gets_its_reasons_from_the_events(events, gap):
     job = build([make_run(0, 2), make_run(8, 10)], *events)
 
     assert list_ends(job) == [("running", 2), *gap, ("running", 10)]
-    assert (job.running_s, job.waiting_s) == (4 * 3600, 6 * 3600)
+    assert (job.running_s, job.waiting_s + job.unknown_s) == (4 * 3600, 6 * 3600)
 
 
 def test_reason_of_one_gap_does_not_explain_the_next():

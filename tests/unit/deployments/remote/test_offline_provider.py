@@ -16,7 +16,7 @@ from deployments.lifecycle.allocation.services.checkpoints import list_due_check
 from deployments.models import Deployment, Part
 from deployments.operations.cleanup import removal
 from deployments.operations.sleep.services import wake_sleeping_deployment
-from deployments.pages.listing import count_deployments_by_state
+from deployments.pages.listing import SHOWN_STATES, count_deployments_by_state, load_deployment_listing
 from deployments.remote.goodbye.services import record_goodbye
 from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
@@ -85,21 +85,58 @@ def run_task(here, there, **fields):
     return start_remote_deployment(here, there, allocations={"one": task})
 
 
+def list_by_state(deployment):
+    """Return what each filter of the list shows to the deployment's owner."""
+    listings = {state: load_deployment_listing(deployment.owner, {"status": state}) for state in SHOWN_STATES}
+    return {
+        state: [row.deployment.pk for row in listing.rows]
+        for state, listing in listings.items()
+        if listing.rows
+    }
+
+
 def list_sent_checkpoints(there, deployment):
     return [wish.get("Checkpoint") for wish in there.jobs[deployment.pk].instances.values()]
 
 
-def test_running_deployment_shows_as_queued_until_its_offline_machine_returns(machine, here, there):
+def test_running_deployment_shows_as_not_answering_until_its_offline_machine_returns(machine, here, there):
     deployment = start_remote_deployment(here, there)
     switch_off(machine, there, 30 * DAY)
     name = deployment.allocations.get().node.name
-    assert again(deployment).reason.startswith(f"waiting for {name}, unreachable since 1")
-    assert count_deployments_by_state(Deployment.objects.all(), {}) == {deployment.shown: 1} == {"queued": 1}
-    assert deployment.reason in resolve_service_route(deployment.pk, "one").build_refusal().detail
+    assert again(deployment).reason.startswith(f"{name} has been unreachable since 1")
+    assert count_deployments_by_state(Deployment.objects.all(), {}) == {deployment.shown: 1}
+    assert (deployment.shown, deployment.status, deployment.waits_for_machine) == (
+        "not_answering",
+        "Running",
+        True,
+    )
+    assert list_by_state(deployment) == {"not_answering": [deployment.pk]}
+    assert (
+        f"one is on {name}, unreachable since"
+        in resolve_service_route(deployment.pk, "one").build_refusal().detail
+    )
 
     deliver_report(there, deployment)
     deployment_advance(deployment.pk)
     assert (again(deployment).shown, deployment.reason, deployment.instances.count()) == ("Running", "", 1)
+
+
+def test_job_that_its_lender_stops_is_listed_apart_from_failures(here, there):
+    deployment = run_task(here, there)
+    there.states, there.status = {"one": "terminated"}, "Completed"
+    deliver_report(there, deployment)
+    deployment_advance(deployment.pk)
+    step_parts(deployment)
+
+    instance = deployment.allocations.get()
+    assert (again(deployment).status, deployment.outcome, instance.standing) == (
+        "Failed",
+        "failed",
+        "stopped",
+    )
+    assert deployment.reason == f"one was stopped by the lender of {instance.node.name}"
+    assert count_deployments_by_state(Deployment.objects.all(), {}) == {deployment.shown: 1}
+    assert list_by_state(deployment) == {"stopped_by_lender": [deployment.pk]}
 
 
 def test_one_notice_lists_all_offline_work_and_one_announces_the_return(

@@ -9,6 +9,7 @@ from deployments.engine import unattended
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.remote.lending import services as lending
+from deployments.remote.lending.selectors import load_lending_status
 from deployments.remote.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.reports import respond_with_job_report
@@ -75,16 +76,18 @@ def test_end_of_a_pause_starts_the_sweep_at_once(node, monkeypatch):
     assert sent == [(sites.sweep.name, "network")]
 
 
-def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(node, guest):
+def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(node, guest, other):
     run_job(guest)
     evict(guest)
     sweep()
     report = guest.report()["main", 1]
     assert (report.paused, report.interruption, report.observed.attempt) == (True, "evicted", 1)
     assert guest.job.completed_at is None and "has taken it back" in guest.job.reason
+    assert [(work.id, work.paused) for work in load_lending_status(other).sleeping] == [(guest.key, True)]
 
     give_back(node)
 
+    assert not load_lending_status(other).sleeping
     row = guest.row("main")
     assert (row.status, row.attempt, find_saved_results(row).attempt) == ("pending", 2, 1)
     factories.started(row)

@@ -16,13 +16,17 @@ from capabilities.anchor.contexts import add_anchors
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
+from capabilities.selectors import CONTEXT
 from capabilities.token.revocations import accept_revocations, list_revocations_since
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation, issue_token
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
 from node.models import NodeEvent, Outgoing, Peer
+from node.peers.exclusions import record_agreement_end
 from node.peers.rules.delivery import Unreachable
+from node.peers.selectors.names import get_site_name
+from node.peers.selectors.peers import build_peer_listing
 from node.peers.services import hello, outgoing
 from node.peers.services.peers import upsert_peer
 from tests.support.node.fake_site import FakeSite, make_reachable
@@ -99,6 +103,29 @@ def test_greeting_a_peer_measures_its_clock_and_pulls_revocations(here, there):
     assert abs(peer.clock_offset_ms) < 5_000
     hello.greet_peer(peer)
     assert there.seen[-1].payload()["Since"] == 7
+
+
+def test_site_that_has_ended_the_agreement_is_not_shown_as_online_until_a_new_one(here, there):
+    def refuse(envelope):
+        raise Refusal("peer_ended", "this site has ended its agreement", status=403)
+
+    peer = known(there)
+    add_anchors(CONTEXT, provide=(there.token(here.node.identity.did, "/public"),))
+    there.answer = refuse
+    with pytest.raises(Refusal):
+        hello.greet_peer(peer)
+
+    (row,) = build_peer_listing(here.root, {}).rows
+    assert (row["sight"].shown_state, row["we"], row["until"]) == ("agreement_ended", [], None)
+    assert known(there).agreement_ended_at is None
+
+
+def test_site_keeps_its_name_after_this_one_has_ended_the_agreement(here, there):
+    greeting_from(here, there)
+    record_agreement_end(there.did)
+    Peer.objects.all().delete()
+
+    assert get_site_name(there.did) == there.name
 
 
 def test_pages_of_revocations_are_pulled_until_there_are_no_more(here, there):

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
 # These end a program that runs, or are decided by the engine. A new cause belongs here or in START_FAULTS.
 OTHER_CAUSES = {
     Cause.ABANDONED,
+    Cause.AGREEMENT_ENDED,
     Cause.COMPLETED,
     Cause.CUT_OFF,
     Cause.DEPENDENCY_FAILED,
