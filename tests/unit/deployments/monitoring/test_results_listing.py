@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from pathlib import Path
 
@@ -13,6 +14,8 @@ from deployments.monitoring.results.listing import (
     list_stored_files,
 )
 from deployments.spec.formats.entries import FILE, BundleEntry
+from workers.storage.browse.finder import find_tree_files
+from workers.storage.browse.tree import FOLDER, Tree
 
 
 def make_folder(*entries: PathInfo, total: int | None = None) -> PathInfo:
@@ -63,6 +66,18 @@ def test_stored_file_is_found_among_any_number_of_others():
     entries = [BundleEntry(name, FILE, 0o644) for name in names]
     listing = list_stored_files(entries, {"out": "/out"}, "", ["metrics.csv"])
     assert ([file.name for file in listing.files], listing.is_complete) == (["out/logs/Metrics.csv"], True)
+
+
+def test_search_enters_no_link_and_no_skipped_folder(tmp_path):
+    for folder in ("work/a/b", "work/data", "work/a/.venv", "outside"):
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / "Metrics.csv").touch()
+    (tmp_path / "work/link").symlink_to(tmp_path / "outside")
+    with Tree(os.open(tmp_path, FOLDER)) as tree:
+        facts = find_tree_files(
+            tree, "/work", {"patterns": ["metrics.*"], "skipped": ["/work/data", ".venv"]}
+        )
+    assert ([entry["name"] for entry in facts["entries"]], facts["total"]) == (["a/b/Metrics.csv"], 1)
 
 
 def test_impossible_times_of_files_are_clamped():
