@@ -207,8 +207,9 @@ class Client:
         With `image=None`, the command runs in a sandboxed process.
         It works in a copy of the folder `upload`, and the site keeps the paths `results` for `download`.
         `include` sends paths that would stay at home. `secrets` names variables of this process or the folder's `.env`.
-        `grid` makes a task for each combination of its values, and `array` one for each index. The other arguments are
-        the options of `dms run`; a duration is seconds, a timedelta, or a text such as "10m".
+        `grid` makes a task for each combination of its values, and `array` one for each index. A value takes the place
+        of "{NAME}" in `command`. The same call again continues a script's failed tasks. The other arguments are the
+        options of `dms run`; a duration is seconds, a timedelta, or a text such as "10m".
         """
         arguments.require_booleans(
             project=project, own_machines=own_machines, queue=queue, accept_price=accept_price, resume=resume
@@ -268,14 +269,14 @@ class Client:
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
-        rerun = Rerun(resume, has_predecessors=bool(options.after)) if array_fields is None else None
+        rerun = Rerun(resume, has_predecessors=bool(options.after), array_fields=array_fields)
         try:
             prepared = prepare_task(
                 self._session, task, inputs, disk=disk, submitter=submitter, options=options, rerun=rerun
             )
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
-        request = options.build_request() | {"Ensemble": prepared.ensemble}
+        request = options.build_request() | prepared.build_request()
         if array_fields is not None:
             return JobArray(self._session, submitter.submit_array(request, array_fields))
         if previous := prepared.previous:

@@ -107,4 +107,10 @@ class Submitter:
         """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
         request = {**{name: value for name, value in request.items() if name != "Queue"}, **array_fields}
         response: answers.ArrayResponse = self.call("/dms/node/deployment/array/new", request)
-        return response["Array"]
+        array = response["Array"]
+        if "Continues" in request:
+            self.session.output.log(
+                f"continuing {array['Name']} ({array['ID'][:8]}): its unfinished tasks run today's code with the "
+                "results that they have; --no-resume starts over"
+            )
+        return array

@@ -14,7 +14,13 @@ from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.rerun.previous_job import PreviousJob, RunIdentity, encode_folder, find_job_to_continue
+from dmsweb.client.rerun.previous_job import (
+    PreviousJob,
+    RunIdentity,
+    encode_folder,
+    find_array_to_continue,
+    find_job_to_continue,
+)
 from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
@@ -49,10 +55,11 @@ class TaskInputs:
 
 @dataclass(frozen=True, slots=True)
 class Rerun:
-    """The options that decide whether a single job continues an unfinished one."""
+    """The options that decide whether a job or an array continues an unfinished one."""
 
     resume: bool
     has_predecessors: bool
+    array_fields: Mapping[str, object] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +70,13 @@ class PreparedTask:
     script: ScriptRun | None = None
     upload: SelectedUpload | None = None
     previous: PreviousJob | None = None
+    previous_array_id: str = ""
+
+    def build_request(self) -> dict[str, str]:
+        """Return its fields of the request for a new deployment or array."""
+        return {"Ensemble": self.ensemble} | (
+            {"Continues": self.previous_array_id} if self.previous_array_id else {}
+        )
 
     def explain_failure(self, output: str) -> list[str]:
         """Return hints for the job that has failed with this output."""
@@ -92,10 +106,11 @@ def prepare_task(
 ) -> PreparedTask:
     """Send a task's inputs to the site. All that can be refused comes before the upload, also its price.
 
-    `disk` is the size that the person has named, if any. The task of an array or a schedule has no `rerun`.
+    `disk` is the size that the person has named, if any. The task of a schedule has no `rerun`.
     Raises ShorthandError, InvalidArgument or Refusal.
     """
     script, upload, previous, is_name_chosen = inputs.script, None, None, bool(task.name)
+    array_fields, previous_array_id = rerun.array_fields if rerun else None, ""
     if inputs.include and inputs.folder is None:
         raise InvalidArgument("--include needs a script or --upload")
     if script:
@@ -104,7 +119,21 @@ def prepare_task(
     else:  # a script has asked the site already, which checks it below
         require_valid_ensemble(render_ensemble(task))
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
-    if rerun and has_results and (script or is_name_chosen):
+    selection = task.build_upload_options(inputs.include)
+    if rerun and array_fields is not None:
+        words = _expand_grid_words(selection.command, array_fields)
+        if not script and words != list(selection.command):
+            require_current_site(session)
+        selection = replace(selection, command=words)
+        if script:
+            identity = RunIdentity.derive(
+                task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen
+            ).narrow_to_array(task, array_fields, options.after)
+            task = replace(task, metadata=identity.build_metadata())
+            previous_array_id = find_array_to_continue(
+                session, identity, resume=rerun.resume and not task.fresh_results
+            )
+    elif rerun and has_results and (script or is_name_chosen):
         identity = RunIdentity.derive(
             task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen
         )
@@ -121,7 +150,6 @@ def prepare_task(
     if isinstance(inputs.folder, Path):  # `compare` finds the runs of a project by it, also those of a sweep
         task = replace(task, metadata={**task.metadata, RUN_FOLDER: encode_folder(inputs.folder)})
     if inputs.folder is not None:
-        selection = task.build_upload_options(inputs.include)
         upload = prepare_upload(
             session, inputs.folder, script.complete_upload_options(selection) if script else selection
         )
@@ -134,4 +162,13 @@ def prepare_task(
     ensemble = (
         render_ensemble(task) if upload is None else upload_task_folder(session, task, upload, disk=disk)
     )
-    return PreparedTask(ensemble, script, upload if isinstance(upload, SelectedUpload) else None, previous)
+    selected = upload if isinstance(upload, SelectedUpload) else None
+    return PreparedTask(ensemble, script, selected, previous, previous_array_id)
+
+
+def _expand_grid_words(words: Sequence[str], array_fields: Mapping[str, object]) -> list[str]:
+    """Return the words that the tasks of an array get, so that the paths which a grid names travel, too."""
+    from deployments.operations.array.rules.grid import ParameterGrid  # a single job starts without it
+
+    axes = array_fields.get("Grid")
+    return ParameterGrid.parse(axes if isinstance(axes, list) else ()).expand_words(words)

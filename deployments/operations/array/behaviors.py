@@ -23,6 +23,7 @@ from deployments.operations.array.rules.tasks import ArrayTaskSet
 from deployments.operations.array.services import (
     ArrayOptions,
     cancel_array,
+    continue_array,
     delete_array,
     mark_array_watched,
     retry_array,
@@ -66,7 +67,9 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
         machines=machines,
         team=team,
     )
-    concurrency = min(tasks.at_once or len(tasks.lines), len(tasks.lines))
+    earlier = get_array(call.invoker, request.continues) if request.continues else None
+    remaining = len(tasks.lines) - (earlier.done if earlier else 0)
+    concurrency = max(1, min(tasks.at_once or remaining, remaining))
     gate.require_owner_approval(task, agreed=request.agreed, queue=True, concurrency=concurrency)
     options = ArrayOptions(
         name=request.name,
@@ -79,9 +82,17 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
         agreed=request.agreed,
         after=request.after,
     )
-    array = submit_array(
-        owner=call.invoker, node=call.node, submitted=submitted, tasks=tasks, options=options, now=call.now
-    )
+    if earlier:
+        array = continue_array(earlier, by=call.invoker, submitted=submitted, tasks=tasks, options=options)
+    else:
+        array = submit_array(
+            owner=call.invoker,
+            node=call.node,
+            submitted=submitted,
+            tasks=tasks,
+            options=options,
+            now=call.now,
+        )
     return messages.ArrayResponse(array=_serialize_array(array, call.invoker))
 
 

@@ -47,7 +47,15 @@ class NewArrayRequest(Message):
     grid: list[str] = Field(
         default_factory=list,
         alias="Grid",
-        description="Such as `RATE=0.1,0.01`: a task for each combination, which has its values as variables.",
+        description="Such as `RATE=0.1,0.01`: a task for each combination, which has its values as variables, "
+        "and in place of `{RATE}` in its command.",
+    )
+    continues: str = Field(
+        "",
+        alias="Continues",
+        max_length=300,
+        description="Your array with the same tasks, in place of a new one. Those that have failed or were cancelled "
+        "run this ensemble, with their results. It keeps its name, and the work that it has waited for.",
     )
     after: list[After] = Field(
         default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_HELP

@@ -22,7 +22,7 @@ from capabilities.statement_columns import build_reason_columns
 from deployments.lifecycle.chain.restarts import renew_array_waits
 from deployments.lifecycle.chain.selectors import list_open_waits
 from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
-from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
+from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits, mount_results
 from deployments.messages import After
 from deployments.models import ARRAY_SERIES_PREFIX, Array, ArrayTask, Deployment
 from deployments.operations.array.rules.tasks import ArrayTaskSet, require_only_tasks
@@ -32,6 +32,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.services import require_within_limits
 from deployments.rules import states
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
+from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import wake_array
 from deployments.services.shells import require_closed_shells
@@ -82,16 +83,7 @@ def submit_array(
     now: datetime,
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
-    require_free_disk()
-    ensemble = apply_max_runtime(submitted.parsed.require_ensemble(), options.max_runtime_s)
-    name_owners = resolve_name_owners(owner, ensemble)
-    ensemble = pin_dataset_versions(owner, ensemble, name_owners)
-    require_only_tasks(ensemble)
-    require_deployable(owner, node, apply_site_defaults(owner, ensemble, name_owners)[0], name_owners)
-    require_no_new_network_shares(ensemble)
-    require_external_volumes(owner, ensemble)
-    resolve_deadline_s(options.deadline_s)
-    require_within_limits(owner, compute_demand(ensemble), ensemble.max_runtime_s)
+    ensemble, name_owners = _prepare_ensemble(owner, node, submitted, options)
     name = validate_deployment_name(derive_deployment_name(ensemble, options.name))
     waits = build_waits(owner, name, ensemble, options.after)
     with transaction.atomic():
@@ -125,6 +117,23 @@ def submit_array(
             array, waiting[start : start + TASK_BATCH_SIZE], last=start + TASK_BATCH_SIZE >= len(waiting)
         )
     return array
+
+
+def _prepare_ensemble(
+    owner: Identity, node: Node, submitted: SubmittedFile, options: ArrayOptions
+) -> tuple[Ensemble, NameOwners]:
+    """Return the ensemble that an array stores, and whose names it uses. Raise Refusal if it could never run."""
+    require_free_disk()
+    ensemble = apply_max_runtime(submitted.parsed.require_ensemble(), options.max_runtime_s)
+    name_owners = resolve_name_owners(owner, ensemble)
+    ensemble = pin_dataset_versions(owner, ensemble, name_owners)
+    require_only_tasks(ensemble)
+    require_deployable(owner, node, apply_site_defaults(owner, ensemble, name_owners)[0], name_owners)
+    require_no_new_network_shares(ensemble)
+    require_external_volumes(owner, ensemble)
+    resolve_deadline_s(options.deadline_s)
+    require_within_limits(owner, compute_demand(ensemble), ensemble.max_runtime_s)
+    return ensemble, name_owners
 
 
 @transaction.atomic
@@ -228,6 +237,34 @@ def retry_array(
         array.ensemble, array.agreed = serialize_ensemble(resized), False
     array.agreed |= agreed
     return save_and_wake_array(array), retried
+
+
+def continue_array(
+    array: Array, *, by: Identity, submitted: SubmittedFile, tasks: ArrayTaskSet, options: ArrayOptions
+) -> Array:
+    """Retry the failed and cancelled tasks. All tasks that start from now on get this ensemble and these options."""
+    if array.owner_id != by.pk:
+        raise Refusal("not_authorized", f"only {array.owner} may continue {array.name}", status=403)
+    if dict(array.tasks.values_list("index", "line")) != tasks.lines:
+        detail = f"{array.name} has other indices, lines or values"
+        raise Refusal("invalid_array", detail, status=422, hint="submit a new array")
+    ensemble, name_owners = _prepare_ensemble(by, array.orchestrator, submitted, options)
+    with transaction.atomic():
+        array, retried = retry_array(array, by=by, agreed=options.agreed)
+        if not retried:
+            detail = f"no task of {array.name} has failed or was cancelled"
+            raise Refusal("nothing_to_retry", detail, status=409, hint="submit a new array")
+        array.ensemble = serialize_ensemble(mount_results(ensemble, list(array.waits.all())))
+        array.name_owners, array.agreed = name_owners.document(), options.agreed
+        array.at_once, array.deadline_s = tasks.at_once, options.deadline_s
+        array.retries, array.retry_pause_s = options.retries, options.retry_pause_s
+        # As with a job, an option that is left out neither ends the sharing nor allows other machines.
+        array.team = options.team or array.team
+        if array.machines != Machines.OWN:
+            array.machines = options.machines
+        array.save()
+        record_affected_work(array.pk)
+    return array
 
 
 def save_and_wake_array(array: Array) -> Array:

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from pydantic import Field
 
-from deployments.operations.rerun.selectors import find_unfinished_job
+from deployments.operations.rerun.selectors import find_unfinished_array, find_unfinished_job
 from deployments.rules import states
 from deployments.spec.formats.entries import FILE
 from deployments.storage.files.messages import BundleRequest
@@ -24,6 +24,7 @@ class PreviousJobRequest(Message):
     name: str = Field(alias="Name", min_length=1)
     folder: str = Field("", alias="Folder", description="Its `run_folder`; empty if it has none.")
     command: str = Field("", alias="Command", description="Its `run_command`; empty: any.")
+    is_array: bool = Field(False, alias="Array", description="Look for an array. It needs all three values.")
 
 
 class PreviousJobResponse(Message):
@@ -31,13 +32,19 @@ class PreviousJobResponse(Message):
 
     id: str = Field("", alias="ID")
     version: int = Field(0, alias="Version", description="The number of its version.")
-    ended: bool = Field(False, alias="Ended", description="It has failed or was stopped, and can continue.")
+    ended: bool = Field(
+        False,
+        alias="Ended",
+        description="It, or a task of the array, has failed or was stopped, and can continue.",
+    )
     stopping: bool = Field(False, alias="Stopping", description="It is about to end.")
 
 
 @behavior("/dms/node/deployment/new/previous", request=PreviousJobRequest, response=PreviousJobResponse)
 def deployment_previous(call: Call, request: PreviousJobRequest) -> PreviousJobResponse:
     """Return the caller's unfinished job that the same `run` has made. A new version continues it."""
+    if request.is_array:
+        return _describe_previous_array(call, request)
     job = find_unfinished_job(call.invoker, request.name, request.folder, request.command)
     if job is None:
         return PreviousJobResponse()
@@ -47,6 +54,15 @@ def deployment_previous(call: Call, request: PreviousJobRequest) -> PreviousJobR
         version=job.version.number,
         ended=is_terminal and not job.paused,
         stopping=job.stopping and not is_terminal,
+    )
+
+
+def _describe_previous_array(call: Call, request: PreviousJobRequest) -> PreviousJobResponse:
+    array = find_unfinished_array(call.invoker, request.name, request.folder, request.command)
+    if array is None:
+        return PreviousJobResponse()
+    return PreviousJobResponse(
+        id=array.pk, ended=bool(array.failed or array.cancelled), stopping=array.stopping and not array.ended
     )
 
 

@@ -70,10 +70,11 @@ def follow_new_array(
     *,
     timeout_s: float | None,
     remove: bool,
+    is_script: bool,
 ) -> int:
     """Follow a new array as `run` follows a command: Ctrl-C and the timeout cancel it. Return the exit code."""
     folder = options.into or get_default_array_folder(array)
-    follower = ArrayFollower(session, array["ID"], folder)
+    follower = ArrayFollower(session, array["ID"], folder, is_script)
     try:
         code = _follow_or_cancel(follower, timeout_s)
     except (KeyboardInterrupt, Refusal):
@@ -109,6 +110,7 @@ class ArrayFollower:
     session: Session
     key: str
     into: Path | None = None
+    is_script: bool = False
     _folders: TaskFolders | None = None
     # All tasks below this index had ended at the last look.
     _first: int = 0
@@ -202,6 +204,8 @@ class ArrayFollower:
                 )
             if array["Failed"] or array["Cancelled"]:
                 out.print_line(f"{DMS} deployments array retry {short}{into} runs the rest again")
+                if self.is_script:
+                    out.print_line("after you have corrected the code, the same run command continues them")
 
         more: dict[str, object] = {"FirstFailed": failed, "Folder": self.into, "Lacking": incomplete}
         self.session.show(array | more, render)

@@ -38,7 +38,8 @@ _OPTIONS: Final = (
         "--grid",
         multiple=True,
         metavar="NAME=A,B",
-        help="Run a task for each combination of these values, which it has as variables. May be repeated.",
+        help="Run a task for each combination of these values, which it has as variables, and in place of "
+        "{NAME} in its command. May be repeated.",
     ),
     click.option(
         "--retries",

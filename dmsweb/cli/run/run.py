@@ -241,7 +241,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "--no-resume",
     is_flag=True,
     help="Start over as a new job. By default, a job of the same script, or of the same --name, that has failed or "
-    "was stopped continues with its results.",
+    "was stopped continues with its results. So do the failed tasks of a script's array.",
 )
 @click.option(
     "--fresh-results", is_flag=True, help="Start every attempt without the results of the earlier ones."
@@ -374,12 +374,12 @@ def run(
             key = submit_one_off(session, payload, deployment, files, include=include, yes=yes)["EnsembleID"]
         else:
             submitter = create_submitter(session, yes=yes)
-            rerun = None if array is not None or times else Rerun(not no_resume, has_predecessors=bool(after))
+            rerun = None if times else Rerun(not no_resume, bool(after), array.members if array else None)
             prepared = prepare_task(
                 session, task, inputs, disk=disk, submitter=submitter, options=placement, rerun=rerun
             )
             yes = submitter.price_accepted
-            payload |= {"Ensemble": prepared.ensemble}
+            payload |= prepared.build_request()
             if array is not None:
                 from dmsweb.cli.array.follower import (
                     follow_new_array,
@@ -392,7 +392,14 @@ def run(
                     print_submitted_array(session, submitted_array)
                     return
                 session.exit(
-                    follow_new_array(session, submitted_array, array, timeout_s=timeout, remove=remove)
+                    follow_new_array(
+                        session,
+                        submitted_array,
+                        array,
+                        timeout_s=timeout,
+                        remove=remove,
+                        is_script=bool(script),
+                    )
                 )
             if times:
                 from dmsweb.cli.run.schedule import submit_schedule

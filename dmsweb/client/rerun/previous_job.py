@@ -7,7 +7,7 @@ import json
 import os
 import shlex
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -42,6 +42,7 @@ class RunIdentity:
     is_name_chosen: bool
     folder: str
     command: str
+    is_array: bool = False
 
     @classmethod
     def derive(
@@ -53,8 +54,17 @@ class RunIdentity:
             task.name,
             is_name_chosen,
             encode_folder(folder) if isinstance(folder, Path) else "",
-            "sha256:" + hashlib.sha256(json.dumps(words).encode()).hexdigest()[:32],
+            _compute_digest(words),
         )
+
+    def narrow_to_array(
+        self, task: SingleTask, array_fields: Mapping[str, object], after: Mapping[str, object]
+    ) -> RunIdentity:
+        """Return the identity of an array of this task. Its finished tasks stay, so all its inputs must be the same."""
+        indices = str(array_fields.get("Indices", "")).partition("%")[0]
+        tasks = [indices, array_fields.get("Lines"), array_fields.get("Grid")]
+        inputs = [self.command, tasks, sorted(task.datasets), sorted(task.volumes), after]
+        return replace(self, is_name_chosen=False, command=_compute_digest(inputs), is_array=True)
 
     def build_metadata(self) -> dict[str, str]:
         """Return the `metadata` by which the next run finds the job."""
@@ -92,12 +102,7 @@ def find_job_to_continue(
     session: SiteSession, identity: RunIdentity, results: Sequence[str], *, resume: bool
 ) -> PreviousJob | None:
     """Return the job that this run continues, or None if it makes a new one. Raises Refusal if that job runs."""
-    fetch = partial(_fetch_previous_job, session, identity)
-    job = fetch()
-    if job and job["Stopping"]:
-        session.output.log(f"waiting until {identity.name} has stopped")
-        updates = watch_site(session, f"deployment.{job['ID']}", fetch)
-        job = next(update for update in updates if not (update and update["Stopping"]))
+    job = _fetch_settled_job(session, identity)
     if job is None:
         return None
     short_id = job["ID"][:8]
@@ -119,9 +124,42 @@ def find_job_to_continue(
     return PreviousJob(job["ID"], identity.name, job["Version"], attempts)
 
 
+def find_array_to_continue(session: SiteSession, identity: RunIdentity, *, resume: bool) -> str:
+    """Return the id of the array that this run continues, if any. Raises Refusal if that runs without a failure."""
+    array = _fetch_settled_job(session, identity) if resume else None
+    if array and not array["Ended"]:
+        short_id = array["ID"][:8]
+        raise Refusal(
+            "job_running",
+            f"{identity.name} ({short_id}) has not ended, and no task has failed, so nothing was started",
+            status=409,
+            hint=f"to attach: {DMS} deployments array wait {short_id} --into FOLDER; "
+            f"to continue it with today's code: {DMS} deployments array cancel {short_id}, and run this again; "
+            "to start a second one: add --no-resume",
+        )
+    return array["ID"] if array else ""
+
+
+def _compute_digest(values: Sequence[object]) -> str:
+    return "sha256:" + hashlib.sha256(json.dumps(values).encode()).hexdigest()[:32]
+
+
+def _fetch_settled_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse | None:
+    """Return the previous job or array. If it is about to end, wait for that."""
+    fetch = partial(_fetch_previous_job, session, identity)
+    job = fetch()
+    if not (job and job["Stopping"]):
+        return job
+    session.output.log(f"waiting until {identity.name} has stopped")
+    updates = watch_site(session, f"{'array' if identity.is_array else 'deployment'}.{job['ID']}", fetch)
+    return next(update for update in updates if not (update and update["Stopping"]))
+
+
 def _fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse | None:
     command = "" if identity.is_name_chosen else identity.command
-    request = {"Name": identity.name, "Folder": identity.folder, "Command": command}
+    request: dict[str, object] = {"Name": identity.name, "Folder": identity.folder, "Command": command}
+    if identity.is_array:
+        request["Array"] = True
     # A site of release 0.6 does not have it. Whoever may not ask may not deploy either, and is refused next.
     with suppress_missing_or_forbidden():
         job = session.call("/dms/node/deployment/new/previous", request)

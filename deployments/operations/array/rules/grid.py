@@ -5,10 +5,12 @@ from __future__ import annotations
 import csv
 import math
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice, product
 from typing import Final, Self
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 
 NAMES_MAX: Final = 16
@@ -16,6 +18,8 @@ VALUE_MAX: Final = 400
 FORMAT_HINT: Final = (
     'write NAME=VALUE,VALUE, such as RATE=0.1,0.01; put a value with a comma into "double quotes"'
 )
+# A shell expands `${NAME}`, and a template engine `{{NAME}}`.
+_PLACEHOLDER: Final = re.compile(r"(?<![${])\{(\w+)\}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +72,20 @@ class ParameterGrid:
             index, place = divmod(index, len(values))
             chosen.append((name, values[place]))
         return dict(reversed(chosen))
+
+    def expand_words(self, words: Iterable[str]) -> list[str]:
+        """Return the words of a command, each in all the forms that it has in the tasks."""
+        expanded: list[str] = []
+        for word in words:
+            used = {name: values for name, values in self.axes if name in _PLACEHOLDER.findall(word)}
+            combinations = islice(product(*used.values()), NUMBERS.array_tasks_max)
+            expanded += (fill_placeholders(word, dict(zip(used, row, strict=True))) for row in combinations)
+        return expanded
+
+
+def fill_placeholders(word: str, values: Mapping[str, str]) -> str:
+    """Return a word of a command with the value for each `{NAME}`. Other braces stay text."""
+    return _PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), word)
 
 
 def _quote_value(value: str) -> str:

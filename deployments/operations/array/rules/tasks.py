@@ -9,7 +9,11 @@ from typing import Final, Self
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.variables import drop_variables
-from deployments.operations.array.rules.grid import ParameterGrid, build_invalid_array_refusal
+from deployments.operations.array.rules.grid import (
+    ParameterGrid,
+    build_invalid_array_refusal,
+    fill_placeholders,
+)
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
 from deployments.spec.ensemble.parts import add_default_environment
 
@@ -151,19 +155,29 @@ def build_task_ensemble(
 ) -> Ensemble:
     """Return the ensemble with the variables of one task. They are plain text: a line cannot name a secret.
 
-    The `values` of a grid replace variables of the same names, which are then their defaults.
+    The `values` of a grid replace variables of the same names, which are then their defaults. They also
+    replace `{NAME}` in the command.
     """
     variables = {INDEX: str(index), COUNT: str(count), **(values or ({LINE: line} if line else {}))}
 
     def drop_overridden(entries: Sequence[str]) -> tuple[str, ...]:
         return tuple(drop_variables(entries, values or ()))
 
+    def fill_words(words: Sequence[str]) -> tuple[str, ...]:
+        return tuple(fill_placeholders(word, values or {}) for word in words)
+
     def add_task_variables(spec: AllocationSpec) -> AllocationSpec:
         plain, secret = (
             drop_overridden(spec.workload.environment),
             drop_overridden(spec.workload.secret_environment),
         )
-        workload = replace(spec.workload, environment=plain, secret_environment=secret)
+        workload = replace(
+            spec.workload,
+            environment=plain,
+            secret_environment=secret,
+            entrypoint=fill_words(spec.workload.entrypoint),
+            cmd=fill_words(spec.workload.cmd),
+        )
         return add_default_environment(replace(spec, workload=workload), variables)
 
     return replace(

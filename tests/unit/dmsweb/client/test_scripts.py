@@ -296,3 +296,34 @@ def test_missing_module_of_the_repository_is_not_taken_for_a_package(top):
     assert script.explain_failure("No module named 'common'") == [
         f"common lies above the project {top}/demo; add --upload {top}"
     ]
+
+
+def make_site_answer(site: Site, previous: dict[str, object]) -> None:
+    array = {"ID": "ab" * 16, "Name": "sweep", "Total": 2}
+    site.call.return_value = {"Array": array, "ID": "", "Stopping": False} | previous
+
+
+def test_ignored_paths_that_a_grid_names_travel(site, top):
+    write_files(top, {".gitignore": "data", "data/a/x": "", "data/b/x": "", "data/c/x": ""})
+    make_site_answer(site, {})
+
+    assert site.submit("--grid", "SET=a,b", "train.py", "--in=data/{SET}").cmd[-1] == "--in=data/{SET}"
+    assert site.files == {".gitignore", "train.py", "data/a/x", "data/b/x"}
+
+
+def test_sweep_continues_the_array_with_the_same_tasks_and_inputs(site):
+    def submit(*options: str) -> tuple[str, str | None]:
+        site.submit(*options, "train.py", "{LR}")
+        return site.ensemble.metadata["run_command"], site.call.call_args.args[1].get("Continues")
+
+    make_site_answer(site, {"ID": "ab" * 16, "Ended": True})
+    command, continued = submit("--grid", "LR=1,2")
+    assert continued == "ab" * 16
+    assert submit("--grid", "LR=1,2", "--array", "%1", "--ram", "1", "--no-resume") == (command, None)
+    assert submit("--grid", "LR=1,3")[0] != command != submit("--grid", "LR=1,2", "--dataset", "a:/a")[0]
+
+    Client(URL, "t").run("train.py", "{LR}", grid={"LR": [1, 2]})
+    assert site.call.call_args.args[1]["Continues"] == "ab" * 16
+
+    make_site_answer(site, {"ID": "ab" * 16, "Ended": False})
+    site.submit("--grid", "LR=1,2", "train.py", "{LR}", code=125)

@@ -370,3 +370,52 @@ def test_deployment_command_on_an_array_name_hints_that_it_is_an_array(site: Peo
         with pytest.raises(Refusal) as caught:
             ask(site.identity(person), "shutdown", ID=array.key[:8])
         assert ("is an array" in caught.value.hint) is told
+
+
+def make_sweep(script: str) -> dict[str, object]:
+    execution = {"type": "docker", "image": "a", "cmd": [script, "--lr={LR}"]}
+    job = factories.make_allocation(executor="docker", execution=execution, results=["out"])
+    metadata = {"run_folder": "/lab", "run_command": "first"}
+    return {"Ensemble": factories.make_ensemble({"main": job}, metadata=metadata), "Grid": ["LR=1,2"]}
+
+
+def test_corrected_sweep_continues_only_its_failed_tasks_with_their_results(site):
+    Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
+    array = batch(site, "", **make_sweep("broken"))
+    find = partial(ask, array.owner, "new/previous", Name="sweep", Folder="/lab", Array=True)
+    assert (find(Command="first")["ID"], find(Command="first")["Ended"]) == (array.key, False)
+    array.finish(1)
+    saved = ResultsVersion.objects.create(
+        allocation=array.task(1).deployment.allocations.get(),
+        attempt=1,
+        size_bytes=1,
+        digest="d" * 64,
+        is_final=True,
+    )
+    assert find(Command="first")["Ended"] and not find(Command="other")["ID"]
+
+    assert batch(site, "", Continues=array.key, **make_sweep("fixed")).key == array.key
+    commands = [
+        load_version_ensemble(array.task(index).deployment.version_id).allocations["main"].workload.cmd
+        for index in (0, 1)
+    ]
+    assert commands == [("broken", "--lr=1"), ("fixed", "--lr=2")]
+    assert array.task(1).deployment.allocations.get().checkpoint == saved.digest
+    array.finish()
+    assert (array.row.state, array.task(0).tries, find(Command="first")["ID"]) == ("completed", 1, "")
+
+
+@pytest.mark.parametrize(
+    ("person", "indices", "failing", "code"),
+    [
+        ("alice", "0-1", [1], "not_authorized"),
+        ("bob", "0-2", [1], "invalid_array"),
+        ("bob", "0-1", [], "nothing_to_retry"),
+    ],
+)
+def test_only_the_owner_continues_an_array_and_only_with_its_tasks(site, person, indices, failing, code):
+    array = batch(site, "0-1")
+    array.finish(*failing)
+    with pytest.raises(Refusal) as refused:
+        batch(site, indices, person, Continues=array.key)
+    assert (refused.value.code, array.row.ended) == (code, True)

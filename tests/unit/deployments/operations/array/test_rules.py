@@ -172,3 +172,16 @@ def test_formatted_indices_and_grids_parse_back(indices: set[int], values: list[
     assert set(ArrayTaskSet.parse(format_indices(sorted(indices))).lines) == indices
     grid = ParameterGrid([("A", values)])
     assert ParameterGrid.parse(grid.format_axes()) == grid
+
+
+@pytest.mark.parametrize(
+    ("word", "expected"),
+    [
+        ("--lr={LR}", ["--lr=1", "--lr={N}"]),
+        ("{N}/{LR}", ["a/1", "a/{N}"]),
+        ('{"n":{N}}', ['{"n":a}']),
+        ("${LR} {{LR}} {lr} {} {LR:.2f}", ["${LR} {{LR}} {lr} {} {LR:.2f}"]),
+    ],
+)
+def test_only_a_name_of_the_grid_in_braces_is_replaced(word, expected):
+    assert ArrayTaskSet.parse("", None, ["LR=1,{N}", "N=a"]).grid.expand_words([word]) == expected
