@@ -174,7 +174,12 @@ class VersionAdmin(ReadOnlyAdmin):
 
     list_display = ["deployment", "number", "author", "note", "created_at"]
     list_select_related = ["deployment"]
-    list_left_out = ("source", "ensemble", *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS))
+    list_left_out = (
+        "source",
+        "ensemble",
+        "compose_file",
+        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
+    )
     ordering = ["-created_at", "id"]
     search_fields = ["deployment__name", "deployment__id"]
 
@@ -195,7 +200,7 @@ class UpdateAdmin(ReadOnlyAdmin):
         *(
             name
             for side in ("version", "previous")
-            for name in prefix_related_fields(side, ("source", "ensemble"))
+            for name in prefix_related_fields(side, ("source", "ensemble", "compose_file"))
         ),
     )
     ordering = ["-created_at", "id"]

@@ -380,7 +380,9 @@ def get_allocation_by_name(deployment: Deployment, name: str, *, replaced: bool 
 
 def select_related_version(rows: QuerySet[Row]) -> QuerySet[Row]:
     """Read the number of each row's version in the same query, without its documents."""
-    return rows.select_related("version").defer("version__source", "version__ensemble")
+    return rows.select_related("version").defer(
+        "version__source", "version__ensemble", "version__compose_file"
+    )
 
 
 class AllocationView(TypedDict):

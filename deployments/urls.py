@@ -35,6 +35,7 @@ PAGES = (
     ("settings/", tabs.settings, "deployment-settings"),
     ("details/", tabs.details, "deployment-details"),
     ("change/", change_views.deployment_change, "deployment-change"),
+    ("continue/", change_views.deployment_continue, "deployment-continue"),
     ("rollback/<int:number>/", change_views.deployment_rollback, "deployment-rollback"),
     ("move/", deployment_move, "deployment-move"),
 )

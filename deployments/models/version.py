@@ -63,6 +63,12 @@ class Version(models.Model):
     ensemble = models.JSONField(
         help_text="The parsed ensemble (format V1), with the digests of the uploaded files."
     )
+    compose_file = models.TextField(  # noqa: DJ001 - a column with a default would rewrite the table
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="The compose file from which the YAML file was translated.",
+    )
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["deployment", "number"], name="version_number_once")]

@@ -14,6 +14,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Deployment
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble.parse import build_problems_refusal
+from deployments.spec.formats.attached_compose import attach_compose_file
 from deployments.spec.formats.compose_names import DOTENV
 from deployments.spec.translate.compose import find_compose_service_names, translate_compose
 from deployments.spec.translate.notes import Translation
@@ -117,7 +118,7 @@ def parse_ensemble_or_compose(
         raise build_problems_refusal(
             "invalid_ensemble", "the compose file is invalid", translation.errors, "see `errors`", lines=True
         )
-    submitted = parse_submitted_file(translation.text, on=request.on)
+    submitted = parse_submitted_file(attach_compose_file(translation.text, text), on=request.on)
     differences = (problem for problem in translation.not_carried if not problem.inactive_profile)
     parsed = replace(submitted.parsed, warnings=(*differences, *submitted.parsed.warnings))
     if strict:

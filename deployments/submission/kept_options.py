@@ -79,7 +79,7 @@ def _build_edits(setting: Setting, submitted: SubmittedFile, stored: StoredFile)
     """Return the fields in which the file would need another value to have the stored setting."""
     match setting:
         case Setting.PLACEMENT:
-            return _build_placement_edits(submitted.written, stored.ensemble)
+            return build_placement_edits(submitted.written, stored.ensemble)
         case Setting.RESOURCES:
             return _build_resource_edits(submitted.text, stored.source)
         case Setting.MAX_RUNTIME:
@@ -87,7 +87,8 @@ def _build_edits(setting: Setting, submitted: SubmittedFile, stored: StoredFile)
             return {} if submitted.written.max_runtime_ns == limit_ns else {("max_runtime",): limit_ns}
 
 
-def _build_placement_edits(written: Ensemble, stored: Ensemble) -> dict[KeyPath, object]:
+def build_placement_edits(written: Ensemble, stored: Ensemble) -> dict[KeyPath, object]:
+    """Return the fields that tie a file to the same machines as a stored ensemble."""
     # Nodes are matched by their services, because the node names of a compose file depend on its content.
     peer_by_service = {
         stored.allocations[name].service: node.peer

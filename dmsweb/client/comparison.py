@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 from dmsweb.client import answers
 from dmsweb.client.job import Job
 from dmsweb.client.rerun.previous_job import encode_folder
-from dmsweb.client.script.project import list_candidate_folders
+from dmsweb.client.script.project import LocalTree
 from dmsweb.client.session import SiteSession
 
 Goal = Literal["lowest", "highest"]
@@ -64,7 +64,9 @@ def fetch_comparison(
 ) -> Comparison:
     """Compare the jobs and arrays `keys`, or else the runs of the project in `folder`, once the site has read them."""
     here = Path(folder).expanduser().resolve()
-    folders = [] if keys else [encode_folder(path) for path in list_candidate_folders(here) or [here]]
+    folders = (
+        [] if keys else [encode_folder(path) for path in LocalTree().list_candidate_folders(here) or [here]]
+    )
     options: dict[str, str | Sequence[str]] = {
         "run": keys,
         "folder": folders,

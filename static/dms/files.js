@@ -19,12 +19,12 @@ function show(text, part) {
 }
 
 // Return the header of one entry. `type` is 0 for a file, 5 for a folder, L for a name that is too long for a header.
-function header(name, size, type, seconds) {
+function header(name, size, type, seconds, mode = 0o644) {
   const block = new Uint8Array(BLOCK);
   const put = (text, at) => block.set(encoder.encode(text), at);
   const octal = (number, width) => number.toString(8).padStart(width - 1, "0");
   block.set(name.subarray(0, 100), 0);
-  put(octal(type === "5" ? 0o755 : 0o644, 8), 100);
+  put(octal(mode, 8), 100);
   put(octal(0, 8), 108);
   put(octal(0, 8), 116);
   if (size < 0o77777777777) {
@@ -41,7 +41,7 @@ function header(name, size, type, seconds) {
   return block;
 }
 
-function* heads(path, size, type, seconds) {
+function* heads(path, size, type, seconds, mode) {
   const name = encoder.encode(type === "5" ? `${path}/` : path);
   if (name.length > 100) {
     yield header(encoder.encode("././@LongLink"), name.length + 1, "L", 0);
@@ -49,14 +49,14 @@ function* heads(path, size, type, seconds) {
     padded.set(name);
     yield padded;
   }
-  yield header(name, size, type, seconds);
+  yield header(name, size, type, seconds, mode);
 }
 
-// Yield the archive of the entries {path, file}; those without a file are folders.
+// Yield the archive of the entries {path, file, mode}; those without a file are folders.
 async function* archive(entries) {
   const now = Math.floor(Date.now() / 1000);
-  for (const { path, file } of entries) {
-    yield* heads(path, file ? file.size : 0, file ? "0" : "5", file ? Math.floor(file.lastModified / 1000) : now);
+  for (const { path, file, mode } of entries) {
+    yield* heads(path, file ? file.size : 0, file ? "0" : "5", file ? Math.floor(file.lastModified / 1000) : now, mode);
     for (let at = 0; file && at < file.size; at += CHUNK) {
       yield new Uint8Array(await file.slice(at, at + CHUNK).arrayBuffer());
     }
@@ -145,7 +145,7 @@ async function send(entries) {
 
 // Returns the entries to send; none if the person cancels. Whoever picks a single file means it, even a credential.
 async function selectInFolders(gathered) {
-  const { selectEntries } = await import(document.getElementById("private-dialog").dataset.script);
+  const { assignModes, createSelector } = await import(document.getElementById("private-dialog").dataset.script);
   const byTop = new Map();
   for (const entry of gathered) {
     const [top, ...steps] = entry.path.split("/");
@@ -155,8 +155,9 @@ async function selectInFolders(gathered) {
   const selections = [];
   for (const inside of byTop.values()) {
     const hasContent = inside.some(({ steps }) => steps.length);
-    const selection = hasContent ? await selectEntries(inside, { isUpload: false }) : { sent: inside };
+    const selection = hasContent ? await createSelector(inside, { isUpload: false })() : { sent: inside };
     if (!selection) return { entries: [] };
+    await assignModes(selection.sent);
     selections.push(selection);
   }
   return {

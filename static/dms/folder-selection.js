@@ -3,8 +3,14 @@
 // An entry has the `steps` of its path in the folder, and a `file` unless it is a folder.
 const dialog = document.getElementById("private-dialog");
 const NAMED_MAX = 6;
+// The site refuses an ignore file of this size, and reads less of a script.
+const READ_MAX_BYTES = 2 * 1024 * 1024;
 // A folder with so few entries is described at once, which saves a request for each of its levels.
 const SMALL_FOLDER_ENTRIES = 5000;
+
+// The first bytes of a script, and of a program for Linux.
+const EXECUTABLE_STARTS = ["#!", "\x7fELF"];
+const READS_AT_ONCE = 64;
 
 // The ignore files and the credentials are found by their path, and the content of each folder by its own.
 function indexEntries(entries) {
@@ -37,11 +43,11 @@ async function sendQuery(query) {
   return answer;
 }
 
-function readAsBase64(file) {
+function readAsBase64(file, path) {
   return new Promise((resolve, reject) => {
     const reader = new FileReader();
     reader.addEventListener("load", () => resolve(reader.result.split("base64,")[1] ?? ""));
-    reader.addEventListener("error", () => reject(new Error(`${file.name} cannot be read`)));
+    reader.addEventListener("error", () => reject(new Error(`${path} cannot be read`)));
     reader.readAsDataURL(file);
   });
 }
@@ -52,7 +58,7 @@ async function fetchOmissions(query, { files, listings }) {
     const answer = await sendQuery(query);
     if (![answer.to_list, answer.to_read, answer.to_check].some((paths) => paths.length)) return answer.omissions;
     for (const folder of answer.to_list) query.listings[folder] = [...listings.get(folder)];
-    for (const path of answer.to_read) query.ignore_files[path] = files.has(path) ? await readAsBase64(files.get(path)) : null;
+    for (const path of answer.to_read) query.ignore_files[path] = files.has(path) ? await readAsBase64(files.get(path).slice(0, READ_MAX_BYTES), path) : null;
     const pattern = new RegExp(answer.credential_pattern, "i");
     for (const path of answer.to_check) {
       query.has_credentials[path] = pattern.test(await files.get(path).slice(0, answer.check_bytes).text());
@@ -74,27 +80,51 @@ async function askAboutCredentials(credentials) {
   return dialog.returnValue;
 }
 
-// Returns the entries to send, and a `note` about the others; null if the person cancels.
+// Returns a function that selects the entries for a command, which has the members of a query that describe it.
+// That returns the entries to send, and a `note` about the others; null if the person cancels.
 // An upload is the folder of a deployment. Everything else is a copy, for which Git's rules do not count.
-export async function selectEntries(entries, { isUpload }) {
+export function createSelector(entries, { isUpload, name }) {
   const index = indexEntries(entries);
   const described = entries.length > SMALL_FOLDER_ENTRIES ? [""] : [...index.listings.keys()];
   const query = {
     is_upload: isUpload,
+    name,
     listings: Object.fromEntries(described.map((folder) => [folder, [...index.listings.get(folder)]])),
     ignore_files: {},
     has_credentials: {},
+    included: [],
   };
-  let omissions = await fetchOmissions(query, index);
-  const credentials = omissions.filter((omission) => omission.is_withheld);
-  const choice = credentials.length ? await askAboutCredentials(credentials) : "without";
-  if (!choice) return null;
-  if (choice === "all") omissions = await fetchOmissions({ ...query, included: credentials.map(({ path }) => path) }, index);
-  const omitted = new Set(omissions.map(({ path }) => path));
-  const isOmitted = ({ steps }) => steps.some((_, last) => omitted.has(steps.slice(0, last + 1).join("/")));
-  const named = omissions.filter(({ path }) => !path.endsWith("__pycache__"));
-  return {
-    sent: entries.filter((entry) => !isOmitted(entry)),
-    note: named.length ? `stayed at home: ${formatOmissions(named)}` : "",
+  const declined = new Set();
+  return async (command = {}) => {
+    Object.assign(query, command);
+    let omissions = await fetchOmissions(query, index);
+    const credentials = omissions.filter(({ path, is_withheld }) => is_withheld && !declined.has(path));
+    const choice = credentials.length ? await askAboutCredentials(credentials) : "without";
+    if (!choice) return null;
+    if (choice === "all") {
+      query.included.push(...credentials.map(({ path }) => path));
+      omissions = await fetchOmissions(query, index);
+    }
+    for (const { path } of credentials) declined.add(path);
+    const omitted = new Set(omissions.map(({ path }) => path));
+    const isOmitted = ({ steps }) => steps.some((_, last) => omitted.has(steps.slice(0, last + 1).join("/")));
+    const named = omissions.filter(({ path }) => !path.endsWith("__pycache__"));
+    return {
+      sent: entries.filter((entry) => !isOmitted(entry)),
+      note: named.length ? `stayed at home: ${formatOmissions(named)}` : "",
+    };
   };
+}
+
+// Gives each entry a `mode`. Browsers know none, so the content of a file says whether it is executable.
+export async function assignModes(entries) {
+  const waiting = entries.filter((entry) => !entry.mode);
+  const assignRest = async () => {
+    for (let entry = waiting.pop(); entry; entry = waiting.pop()) {
+      const start = await entry.file?.slice(0, 4).text();
+      const isExecutable = !entry.file || EXECUTABLE_STARTS.some((magic) => start.startsWith(magic));
+      entry.mode = isExecutable ? 0o755 : 0o644;
+    }
+  };
+  await Promise.all(Array.from({ length: READS_AT_ONCE }, assignRest));
 }

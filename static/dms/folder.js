@@ -3,7 +3,8 @@
 const PART_BYTES = 512 * 1024;
 const REQUEST_BYTES = 16 * 1024 * 1024;
 const REQUEST_PARTS = 2000;
-const MODES = { folder: 0o755, file: 0o644 };
+const SCRIPTS_SHOWN = 200;
+const USUAL_SCRIPTS = ["train.py", "main.py"];
 const CALL = "/api/v1/dms/node/deployment/files/";
 const zone = document.getElementById("folder-zone");
 const input = document.getElementById("folder-input");
@@ -11,7 +12,14 @@ const state = document.getElementById("folder-state");
 // The page has either the editor, or fields, of which this one holds the digest.
 const area = document.getElementById("source");
 const field = document.getElementById("field-folder");
+const form = zone.closest("form");
+const [command, image, grid, scripts] = ["field-command", "field-image", "array-grid", "script"].map((id) => document.getElementById(id));
 const encoder = new TextEncoder();
+// The chosen folder. Its command decides with it what travels, so a new command selects the files again.
+let chosen = null;
+let uploads = Promise.resolve();
+let unfinished = 0;
+let postponedSubmit = null;
 
 async function call(what, body, type) {
   const headers = { "Content-Type": type, "X-CSRFToken": document.querySelector("[name=csrfmiddlewaretoken]").value };
@@ -69,9 +77,11 @@ function timeOf(file) {
 }
 
 async function upload(found) {
-  const sender = new Sender(found.reduce((sum, one) => sum + (one.file ? one.file.size : 0), 0));
+  const sumSizes = (entries) => entries.reduce((sum, one) => sum + (one.file ? one.file.size : 0), 0);
+  const unsent = found.filter((one) => !one.isStored);
+  const sender = new Sender(sumSizes(unsent));
   found.sort(order);
-  for (const one of found) {
+  for (const one of unsent) {
     one.parts = [];
     for (let at = 0; one.file && at < one.file.size; at += PART_BYTES) {
       const index = at / PART_BYTES;
@@ -79,9 +89,10 @@ async function upload(found) {
     }
   }
   await sender.send();
+  for (const one of unsent) one.isStored = true;
   const lines = found.map((one) => {
     const type = one.file ? "file" : "folder";
-    const entry = { path: one.steps.join("/") || ".", type, mode: MODES[type] };
+    const entry = { path: one.steps.join("/") || ".", type, mode: one.mode };
     return `${JSON.stringify(one.file ? { ...entry, ...timeOf(one.file), size: one.file.size, parts: one.parts } : entry)}\n`;
   });
   const listed = new Blob(lines);
@@ -90,7 +101,7 @@ async function upload(found) {
     await sender.add(listed.slice(at, at + PART_BYTES), (digest) => { names[at / PART_BYTES] = digest; });
   }
   await sender.send();
-  const bundle = { type: "folder", entries: found.length, bytes: sender.total, list: names };
+  const bundle = { type: "folder", entries: found.length, bytes: sumSizes(found), list: names };
   let digest = "";
   await sender.add(new Blob([JSON.stringify({ V1: bundle })]), (name) => { digest = name; });
   await sender.send();
@@ -145,12 +156,16 @@ function place(digest, name) {
   return lines.findIndex((line) => line.includes(digest)) + 1;
 }
 
+function fill(control, value) {
+  control.value = value;
+  control.dispatchEvent(new Event("input", { bubbles: true }));
+}
+
 // Gives the folder to the fields or to the text, and says so.
 function take(digest, name, done) {
   if (field) {
-    field.value = digest;
-    field.dispatchEvent(new Event("input", { bubbles: true }));
-    document.getElementById("folder-remove").hidden = false;
+    if (field.value !== digest) fill(field, digest);
+    document.getElementById("folder-remove")?.removeAttribute("hidden");
     say(done);
     return;
   }
@@ -160,26 +175,84 @@ function take(digest, name, done) {
 
 const countFiles = (entries) => entries.filter((entry) => entry.file).length;
 
-async function uploadFolder(name, entries) {
-  const { selectEntries } = await import(document.getElementById("private-dialog").dataset.script);
-  const selection = await selectEntries(entries, { isUpload: true });
-  if (!selection) { say("not uploaded"); return; }
-  const files = countFiles(selection.sent);
-  const note = selection.note && `; ${selection.note}. A line !PATH in .dmsignore sends one`;
-  if (!files) { say(`there are no files to send${note}`, true); return; }
-  say("uploading");
-  take(await upload(selection.sent), name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}${note}`);
+function describeCommand() {
+  return {
+    command: command?.value ?? "",
+    grid: grid?.value.split("\n") ?? [],
+    workdir: zone.dataset.workdir ?? "",
+    is_project: "runsProject" in zone.dataset && !image?.value.trim(),
+  };
 }
 
-async function travel(name, entries) {
-  zone.setAttribute("aria-busy", "true");
-  say("reading the folder");
-  try {
-    await uploadFolder(name, entries);
-  } catch (fault) {
-    say(`not uploaded: ${fault.message}`, true);
-  }
+// Puts a script in the place of the command's script, and keeps the arguments.
+function chooseScript(path) {
+  const word = /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
+  const start = path.endsWith(".py") ? `${image.value.trim() ? "python " : ""}${word}` : `./${word}`;
+  const earlier = /^\s*(python3? +)?(\S*'.*?\.(py|sh)'|\S+\.(py|sh))(?= |$)/.exec(command.value);
+  fill(command, start + (earlier ? command.value.slice(earlier[0].length) : ""));
+}
+
+// Lists the scripts, those at the top first, and chooses the obvious one.
+function offerScripts(entries) {
+  const paths = entries
+    .filter(({ file }) => /(?<!^__init__|^setup)\.(py|sh)$/.test(file?.name ?? ""))
+    .sort((one, other) => one.steps.length - other.steps.length || order(one, other))
+    .slice(0, SCRIPTS_SHOWN)
+    .map(({ steps }) => steps.join("/"));
+  scripts.replaceChildren(new Option("Choose one", ""), ...paths.map((path) => new Option(path)));
+  document.getElementById("script-row").hidden = !paths.length;
+  const obvious = paths.length === 1 ? paths[0] : USUAL_SCRIPTS.find((path) => paths.includes(path));
+  if (!obvious || command.value.trim()) return;
+  scripts.value = obvious;
+  chooseScript(obvious);
+  enqueueUpload();
+}
+
+// Returns whether the form has the folder now.
+async function uploadFolder(folder) {
+  const { assignModes, createSelector } = await import(document.getElementById("private-dialog").dataset.script);
+  const { name, entries, select: earlierSelect } = folder;
+  folder.select ??= createSelector(entries, { isUpload: true, name });
+  const selection = await folder.select(describeCommand());
+  if (!selection) { say("not uploaded"); return false; }
+  const files = countFiles(selection.sent);
+  const note = selection.note && `; ${selection.note}. A line !PATH in .dmsignore sends one`;
+  if (!files) { say(`there are no files to send${note}`, true); return false; }
+  if (scripts && !earlierSelect) offerScripts(selection.sent);
+  await assignModes(selection.sent);
+  take(await upload(selection.sent), name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}${note}`);
+  return true;
+}
+
+function finishUploads() {
   zone.removeAttribute("aria-busy");
+  const submit = postponedSubmit;
+  postponedSubmit = null;
+  if (submit) form.requestSubmit(submit.submitter);
+}
+
+// One upload runs at a time, so the last one has the last command.
+function enqueueUpload() {
+  zone.setAttribute("aria-busy", "true");
+  unfinished += 1;
+  uploads = uploads.then(async () => {
+    const folder = chosen;
+    const isUploaded = folder && await uploadFolder(folder).catch((fault) => say(`not uploaded: ${fault.message}`, true));
+    if (!isUploaded) {
+      postponedSubmit = null;
+      if (chosen === folder) chosen = null;
+      // An earlier selection may have files that the present command leaves at home.
+      if (field?.value) fill(field, "");
+    }
+    unfinished -= 1;
+    if (!unfinished) finishUploads();
+  });
+}
+
+function travel(name, entries) {
+  say("reading the folder");
+  chosen = { name, entries };
+  enqueueUpload();
 }
 
 async function walk(entry, steps, found) {
@@ -225,12 +298,20 @@ zone.addEventListener("drop", async (event) => {
   travel(entry.name, found);
 });
 
+for (const control of [command, image, grid]) control?.addEventListener("change", () => { if (chosen) enqueueUpload(); });
+scripts?.addEventListener("change", () => {
+  if (!scripts.value) return;
+  chooseScript(scripts.value);
+  enqueueUpload();
+});
+
 // A form that is sent during the upload would deploy without the folder.
-zone.closest("form").addEventListener("submit", (event) => {
+form.addEventListener("submit", (event) => {
   if (!zone.hasAttribute("aria-busy")) return;
   event.preventDefault();
   event.stopImmediatePropagation();
-  say("wait until the files have arrived", true);
+  postponedSubmit = event;
+  say("it goes on when the files have arrived");
   zone.scrollIntoView({ block: "center" });
 }, { capture: true });
 
@@ -241,6 +322,8 @@ async function fetched() {
   if (!address) { repository.focus(); return; }
   zone.setAttribute("aria-busy", "true");
   say("fetching");
+  chosen = null;
+  document.getElementById("script-row")?.setAttribute("hidden", "");
   try {
     const found = await call("git", JSON.stringify({ Address: address, Include: [] }), "application/json");
     const name = address.split("#")[0].split("/").pop().replace(/\.git$/, "") || "files";
@@ -248,11 +331,12 @@ async function fetched() {
     take(found.Bundle, name, `commit ${found.Commit.slice(0, 12)} is at /work in the container${note}`);
   } catch (fault) {
     say(`not fetched: ${fault.message}`, true);
+    postponedSubmit = null;
   }
-  zone.removeAttribute("aria-busy");
+  finishUploads();
 }
-document.getElementById("repository-fetch").addEventListener("click", fetched);
-repository.addEventListener("keydown", (event) => {
+document.getElementById("repository-fetch")?.addEventListener("click", fetched);
+repository?.addEventListener("keydown", (event) => {
   if (event.key !== "Enter") return;
   event.preventDefault();
   fetched();

@@ -10,8 +10,10 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
+from tests.e2e.test_scripts import VERSION, official_image  # noqa: F401
 from tests.support.folders import write_files
 from tests.support.live.operations import wait_for_status
+from tests.support.python_jobs import write_wheel
 from tests.support.require import require
 
 
@@ -53,6 +55,40 @@ def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
     assert files == ["./.dmsignore", "./.dockerignore", "./.gitignore", "./a.txt", "./data/é/large"]
     window.site.cli("cp", f"{job}:/work/out/model", str(folder))
     assert (folder / "model").read_text() == "trained\n"
+
+
+@pytest.mark.usefixtures("official_image")
+def test_project_runs_fails_and_continues_with_corrected_files(window: Visitor, tmp_path: Path) -> None:
+    train = "import alpha, os, sys\nopen('steps', 'a').write(open(sys.argv[1]).read())\nos.system('./show')\n"
+    files = {
+        "train.py": f"{train}1 / 0",
+        "other.py": "",
+        "show": "#!/bin/sh\necho steps: $(cat steps) files: $(ls -A data)",
+        "requirements.txt": "--no-index\n--find-links wheels\nalpha\n",
+        ".python-version": VERSION,
+        ".gitignore": "data\n.python-version",
+        "data/named": "+",
+        "data/private": "",
+    }
+    write_wheel((folder := write_files(tmp_path / "lab", files)) / "wheels", "alpha", "1.0")
+    page = window.open("/deployments/new/?template=job")
+    page.set_input_files("#folder-input", folder)
+    expect(page.get_by_label("Command")).to_have_value("train.py")
+    expect(page.locator("#summary-packages")).to_have_text("requirements.txt")
+    page.get_by_label("Command").fill("train.py data/named")
+    page.get_by_label("Command").press("Enter")
+    job = wait_for_deployment_page(page)
+    wait_for_status(window.site, job, "Failed")
+
+    (folder / "train.py").write_text(train)
+    page.get_by_role("link", name="Continue with corrected files").click()
+    page.set_input_files("#folder-input", folder)
+    expect(page.locator("#folder-state")).to_contain_text("stayed at home: data/private.")
+    assert window.violations() == []
+    page.get_by_role("button", name="Continue", exact=True).click()
+    assert wait_for_deployment_page(page) == job
+    wait_for_status(window.site, job, "Completed")
+    assert "steps: ++ files: named\n" in window.site.cli("logs", job).stdout
 
 
 def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, folder: Path) -> None:

@@ -98,6 +98,17 @@ def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> N
     ]
 
 
+def test_corrected_sweep_continues_its_failed_task(site: Site, project: Path) -> None:
+    script = "import sys; open('seen', 'a').write('{}' + sys.argv[1]); assert sys.argv[1] != '{}'"
+    command = ("run", "--grid", "LR=1,2", "--into", "runs", "train.py", "{LR}")
+    (project / "train.py").write_text(script.format("old", 2))
+    assert site.cli(*command, check=False).returncode == 1
+
+    (project / "train.py").write_text(script.format("new", 0))
+    assert "continuing train.py" in site.cli(*command).stderr
+    assert [(project / f"runs/{index}/results/seen").read_text() for index in (0, 1)] == ["old1", "old2new2"]
+
+
 def test_written_files_return_to_the_project_without_results(site: Site, project: Path) -> None:
     change = 'open("../requirements.txt", "a").write("beta"); os.remove("../notes")'
     write_files(project, {"tools/tune.py": f"{TRAIN}{change}", "notes": "own"})

@@ -100,7 +100,11 @@ def apply_copy_action(deployment: Deployment, action: plan.CopyVolumes | plan.Fi
 
 
 def _load_active_update(deployment: Deployment) -> models.Update:
-    large_columns = ("version__source", "version__ensemble", "previous__source", "previous__ensemble")
+    large_columns = [
+        f"{side}__{name}"
+        for side in ("version", "previous")
+        for name in ("source", "ensemble", "compose_file")
+    ]
     return _select_active_update(deployment).select_related("version", "previous").defer(*large_columns).get()
 
 

@@ -22,6 +22,7 @@ from deployments.rules.states import Desired
 from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.model import COMPLETED, Ensemble
+from deployments.spec.formats.attached_compose import detach_compose_file
 
 
 def create_version(
@@ -37,10 +38,12 @@ def create_version(
     overrides: Overrides | None = None,
 ) -> Version:
     """Store a version. The first one comes before its deployment, in the same transaction."""
+    source, compose_file = detach_compose_file(source)
     return Version.objects.create(
         deployment_id=deployment_id,
         number=number,
         source=source,
+        compose_file=compose_file or None,
         ensemble=serialize_ensemble(ensemble),
         author=author,
         note=note,

@@ -42,7 +42,7 @@ from node.actors.rules.shapes import Shaped
 
 UPDATE: Final = "/dms/node/deployment/update"
 _BUNDLES: Final = re.compile(rf"{BUILD}\.{CONTEXT}|{FILES}\..*\.{BUNDLE}")
-_LONG: Final = ("source", "ensemble")
+_LONG: Final = ("source", "ensemble", "compose_file")
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ class VersionDraft:
     """A text, and the number of the version from which somebody began it.
 
     `overtaken` is the version that has become the wanted one since. With `combined`, the text has its changes, too.
+    `compose_file` yields the text, and is what the person reads and edits.
     """
 
     text: str
@@ -36,6 +37,12 @@ class VersionDraft:
     overtaken: Entry | None = None
     since: int = 0
     combined: bool = False
+    compose_file: str = ""
+
+    @property
+    def shown(self) -> str:
+        """The text for the editor."""
+        return self.compose_file or self.text
 
 
 def group_difference_lines(difference: Difference) -> list[DifferenceLine]:

@@ -1,6 +1,9 @@
-"""The pages "Change", "Versions" and "Roll back". Nothing is applied before its review was shown."""
+"""The pages "Change", "Continue", "Versions" and "Roll back". A text is not applied before its review was shown."""
 
 from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
@@ -11,6 +14,7 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
+from capabilities.rules.legacy_text import is_translated_from_compose
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.lifecycle.version.services import compute_next_version_number
@@ -19,6 +23,8 @@ from deployments.operations.change import selectors
 from deployments.operations.change.messages import NUMBER_MAX, ChangePlanResponse
 from deployments.operations.change.selectors import UPDATE
 from deployments.pages.allowances import grant_posted_allowances, list_grantable_from_source
+from deployments.pages.change.compose_text import ComposeEditor
+from deployments.pages.change.corrected_files import UnfinishedJob
 from deployments.pages.change.forms import (
     ServiceForm,
     apply_service_forms,
@@ -38,6 +44,7 @@ from deployments.placement.consent.views import accept_posted_sites
 from deployments.rules.overrides import list_edited_settings
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.formats.attached_compose import attach_compose_file
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import (
     flash_refusals,
@@ -71,19 +78,27 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = get_permitted_deployment(request, pk, UPDATE)
     if request.method != "POST":
         version = _find_requested_version(deployment, request.GET.get("from")) or deployment.version
-        return _render_editor(request, deployment, VersionDraft(version.source, deployment.version.number))
+        editor = ComposeEditor(deployment, version.number)
+        compose_file = "" if "translation" in request.GET else editor.express_as_compose(version.source)
+        draft = VersionDraft(version.source, deployment.version.number, compose_file=compose_file)
+        return _render_editor(request, deployment, draft)
     text = request.POST.get("source", "").replace("\r\n", "\n")
     draft = VersionDraft(text, _parse_version_number(request.POST.get("base")) or deployment.version.number)
     if "edit" in request.POST:
         return _render_editor(request, deployment, draft)
-    bound_forms = bind_service_forms(request.POST)
+    bound_forms, editor = (
+        bind_service_forms(request.POST),
+        ComposeEditor(deployment, deployment.version.number),
+    )
     try:
         grant_posted_allowances(request, deployment.owner)
         accept_posted_sites(request)
-        edited = apply_service_forms(convert_to_ensemble_text(text, deployment), bound_forms)
+        translation = editor.translate(text)
+        edited = apply_service_forms(translation, bound_forms)
         if edited is None:
             return _render_editor(request, deployment, draft, forms=bound_forms)
-        draft = VersionDraft(edited, draft.base)
+        compose_file = "" if translation == text else editor.express_as_compose(edited, text)
+        draft = VersionDraft(edited, draft.base, compose_file=compose_file)
         refusal = None
         if "apply" in request.POST:
             refusal = _apply(
@@ -93,12 +108,42 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
                 return redirect("deployment", pk=pk)
             deployment.refresh_from_db()
         draft = rebase_draft(deployment, draft)
+        if draft.overtaken and compose_file:
+            draft = replace(draft, compose_file=editor.express_as_compose(draft.text, compose_file))
         return _render_review(request, deployment, draft, _build_payload(deployment, draft), refusal)
     except Refusal as error:
         # The editor begins from the same base, so that the next review names what has overtaken it.
         return _render_editor(
-            request, deployment, VersionDraft(draft.text, draft.since or draft.base), refusal=error
+            request, deployment, VersionDraft(draft.shown, draft.since or draft.base), refusal=error
         )
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def deployment_continue(request: HttpRequest, pk: str) -> HttpResponse:
+    """Ask for the corrected folder of a job. A POST continues the job in it, as the same `run` does."""
+    deployment = get_permitted_deployment(request, pk, UPDATE)
+    if (job := UnfinishedJob.find(deployment)) is None:
+        messages.info(request, "Only a job with a folder can continue, after it has failed or was stopped.")
+        return redirect("deployment", pk=pk)
+    refusal = None
+    if request.method == "POST":
+        try:
+            text = job.replace_folder(get_caller_identity(request), request.POST.get("folder", ""))
+            payload: dict[str, object] = {"Ensemble": text}
+            if (refusal := _apply(request, deployment, UPDATE, {"EnsembleID": pk} | payload)) is None:
+                return redirect("deployment", pk=pk)
+            # The review asks about a price, and for the consent to another site.
+            return _render_review(
+                request, deployment, VersionDraft(text, deployment.version.number), payload, refusal
+            )
+        except Refusal as error:
+            refusal = error
+    head = DeploymentHeader(request, deployment, "change", alone=True)
+    context = {"it": deployment, "head": head, "job": job, "refusal": refusal}
+    return render(
+        request, "deployments/change/continue.html", context, status=refusal.status if refusal else 200
+    )
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -199,7 +244,7 @@ def _build_payload(deployment: Deployment, draft: VersionDraft) -> dict[str, obj
         parse_ensemble(text, stored=True).ensemble for text in (deployment.version.source, draft.text)
     )
     edited = list_edited_settings(before, after) if before and after else []
-    return {"Ensemble": draft.text, "Reset": edited}
+    return {"Ensemble": attach_compose_file(draft.text, draft.compose_file), "Reset": edited}
 
 
 def _render_review(
@@ -228,7 +273,7 @@ def _render_review(
         "gaps": list_allocations_with_gap(lines),
         "runs": deployment.running_at is not None and deployment.completed_at is None,
         "has_copies": any(name in wanted and wanted[name].copy_of for name in plan.difference.starting),
-        "text": compute_text_difference(deployment.version.source, draft.text),
+        "text": compute_text_difference(*_choose_compared_texts(deployment, draft)),
         "entries": selectors.build_history_entries(recent),
         "refusal": None if is_explained else refusal,
         "sent": request.POST,
@@ -239,6 +284,13 @@ def _render_review(
     )
 
 
+def _choose_compared_texts(deployment: Deployment, draft: VersionDraft) -> tuple[str, str]:
+    """Return the compose files of the wanted version and the draft if both have one, and else their ensembles."""
+    editor = ComposeEditor(deployment, deployment.version.number)
+    wanted = draft.compose_file and editor.express_as_compose(deployment.source)
+    return (wanted, draft.compose_file) if wanted else (deployment.source, draft.text)
+
+
 def _render_editor(
     request: HttpRequest,
     deployment: Deployment,
@@ -247,14 +299,18 @@ def _render_editor(
     forms: list[ServiceForm] | None = None,
     refusal: Refusal | None = None,
 ) -> HttpResponse:
-    shown = build_service_forms(draft.text) if forms is None else forms
+    ensemble_text = draft.text
+    with suppress(Refusal):  # the editor lists the problems of a compose file
+        ensemble_text = convert_to_ensemble_text(draft.text, deployment)
+    shown = build_service_forms(ensemble_text) if forms is None else forms
     # The card of a service leads to its form alone.
     only = [form for form in shown if form.service == request.POST.get("only", request.GET.get("only"))]
     context = {
         "it": deployment,
         "head": DeploymentHeader(request, deployment, "change", alone=True),
         "draft": draft,
-        "source": draft.text,
+        "source": draft.shown,
+        "is_translation": is_translated_from_compose(draft.shown) and "translation" not in request.GET,
         "forms": only or shown,
         "only": only[0].service if only else "",
         "refusal": refusal,

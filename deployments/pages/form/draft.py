@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.claims import build_web_origin_pattern, predict_web_addresses
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
+from deployments.pages.form.job_folder import extract_job_values, render_job
 from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
 from deployments.spec.ensemble.model import SLEEP_AFTER
 from deployments.spec.ensemble.parse import parse_ensemble
@@ -29,16 +30,18 @@ from deployments.spec.template.compose.renderer import (
     render_compose_template,
 )
 from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import FIRST, find_template, load_templates
+from deployments.spec.template.library import FIRST, JOB, find_template, load_templates
 from deployments.spec.template.origin import find_template_origin, format_origin_line
 from deployments.spec.template.rules import (
     DATASETS,
     FOLDER,
+    IMAGE,
     Kind,
     Template,
     extract_template_values,
     render_template,
 )
+from deployments.spec.translate.compose import find_compose_service_names
 from deployments.submission.compose_file import build_site_numbers
 
 PREFIX = "field-"
@@ -101,6 +104,12 @@ class DeploymentDraft:
         return self.filled.text if self.text is None else self.text
 
     @property
+    def compose_file(self) -> str:
+        """Its text, if that is a compose file."""
+        is_compose = self.text and find_compose_service_names(self.text) is not None
+        return self.source().replace("\r\n", "\n") if is_compose else ""
+
+    @property
     def verdict(self) -> TemplateAssessment:
         """The allowances that its template needs, or why that cannot work here."""
         return assess_template(self.template)
@@ -120,6 +129,8 @@ class DeploymentDraft:
             values[WEB_ORIGINS] = build_web_origin_pattern()
         if name := rules.get_first_field_name(self.template, Kind.VARIABLES):
             values[name] = rules.append_secret_lines(values[name], self.secrets)
+        if self.template.name == JOB:
+            return RenderedTemplate(render_job(self.owner, self.template, values))
         return RenderedTemplate(render_template(self.template, values))
 
     def ensemble(self) -> str:
@@ -211,11 +222,19 @@ def find_form_draft(owner: Identity, text: str, preferred: str = "") -> Deployme
     ):
         return replace(rest, sleep_after=line[1])
     if draft := find_refreshed_draft(owner, text):
-        return draft if not draft.fault and draft.source().splitlines() == text.splitlines() else None
+        return draft if _yields_text(draft, text) else None
     for template in sorted(load_site_templates().values(), key=lambda candidate: candidate.name != preferred):
-        if not template.head and (values := extract_template_values(template, text)) is not None:
-            return _build_draft(owner, template, values)
+        extract_values = extract_job_values if template.name == JOB else extract_template_values
+        if not template.head and (values := extract_values(template, text)) is not None:
+            draft = _build_draft(owner, template, values)
+            # The form would undo what somebody has changed in the Python of a project.
+            if values.get(IMAGE) != "" or template.name != JOB or _yields_text(draft, text):
+                return draft
     return None
+
+
+def _yields_text(draft: DeploymentDraft, text: str) -> bool:
+    return not draft.fault and draft.source().splitlines() == text.splitlines()
 
 
 def read_posted_draft(owner: Identity, data: QueryDict) -> DeploymentDraft:

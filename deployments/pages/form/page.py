@@ -127,6 +127,10 @@ def build_summary_context(
     if summary.plan:
         trial = summary.plan.trial
         context["results"] = [path for spec in trial.ensemble.allocations.values() for path in spec.results]
+        context["projects"] = [
+            spec.workload for spec in trial.ensemble.allocations.values() if spec.workload.python
+        ]
+        context["keeps_changes"] = any(spec.keep_changes for spec in trial.ensemble.allocations.values())
         context["datasets"] = list(iter_dataset_mounts(trial.ensemble.allocations.values()))
         try:
             context["waits"] = preview_waits(identity, trial.deployment.name, trial.ensemble, options)

@@ -1,4 +1,4 @@
-"""The size with which a new form begins: the template's own, or a smaller one if only that fits now."""
+"""How a new form begins: a job runs the person's project, and the size is a smaller one if only that fits now."""
 
 from __future__ import annotations
 
@@ -10,15 +10,22 @@ from django.http import HttpRequest
 
 from deployments.pages.form import rules
 from deployments.pages.form.draft import DeploymentDraft
+from deployments.pages.form.job_folder import RESULTS
 from deployments.pages.form.page import PLAN
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.placement.pool.messages import PoolRequest
 from deployments.placement.pool.views import load_visible_pool
 from deployments.spec.template.library import FIRST, JOB
+from deployments.spec.template.rules import IMAGE
 from node.actors.invocation import can_invoke
 
 FEWER_CORES: Final = (0.5, 0.25)
+
+
+def preselect_project(draft: DeploymentDraft) -> DeploymentDraft:
+    """Return a job without the image and the results that its template has for programs which name none."""
+    return draft.with_field_values({IMAGE: "", RESULTS: ""}) if draft.template.name == JOB else draft
 
 
 def preselect_size(request: HttpRequest, draft: DeploymentDraft) -> DeploymentDraft:

@@ -47,7 +47,7 @@ from deployments.pages.form.page import (
     build_summary_context,
 )
 from deployments.pages.form.predecessors import format_results_choice, format_waits
-from deployments.pages.form.preselection import preselect_size
+from deployments.pages.form.preselection import preselect_project, preselect_size
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
@@ -59,6 +59,7 @@ from deployments.selectors import visible_to
 from deployments.spec.ensemble.parse import EnsembleParseResult, has_schedule, parse_ensemble
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.secrets import list_ensemble_secrets
+from deployments.spec.formats.attached_compose import attach_compose_file
 from deployments.spec.template.rules import FOLDER
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
 from deployments.statements.groups import format_subject
@@ -156,7 +157,9 @@ def _check_missing_secrets(
 def _render_initial_form(request: HttpRequest) -> HttpResponse:
     query, identity = request.GET, get_caller_identity(request)
     draft = start_draft(identity, query.get("template", "")).pin_to_machine(query.get("on", ""))
-    draft = draft.with_data(dataset=query.get("dataset", ""), volume=query.get("volume", ""))
+    draft = preselect_project(draft).with_data(
+        dataset=query.get("dataset", ""), volume=query.get("volume", "")
+    )
     if again := query.get("again"):
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
         rows = (
@@ -306,7 +309,7 @@ def _read_options(request: HttpRequest) -> DeployFormOptions:
 def _build_payload(request: HttpRequest, draft: DeploymentDraft) -> dict[str, object]:
     options = _read_options(request)
     payload: dict[str, object] = {
-        "Ensemble": draft.ensemble(),
+        "Ensemble": attach_compose_file(draft.ensemble(), draft.compose_file),
         "Name": options.name,
         "Queue": options.queue,
         "Replace": options.replace,

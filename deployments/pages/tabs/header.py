@@ -27,6 +27,7 @@ from deployments.lifecycle.version.selectors import find_job_spec, find_readable
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.monitoring.periods.rules.periods import JobPeriods
 from deployments.monitoring.periods.selectors import load_job_periods
+from deployments.pages.change.corrected_files import UnfinishedJob
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
 from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_permalink
@@ -261,6 +262,12 @@ class DeploymentHeader:
         return (
             self.may.change and not (self.deployment.site or self.deployment.awaits) and self.tab != "change"
         )
+
+    @property
+    def offers_correction(self) -> bool:
+        """Whether the head offers to continue a job with corrected files. Only its owner has its uploads."""
+        is_own = self.deployment.owner_id == self.identity.pk
+        return is_own and self.changeable and UnfinishedJob.find(self.deployment) is not None
 
     @property
     def startable(self) -> bool:

@@ -1,15 +1,20 @@
-"""Chooses the file that names a project's packages. The caller reads the files, so they can be anywhere."""
+"""Finds a script's project and its dependency file. The caller reads the files, so they can be anywhere."""
 
 from __future__ import annotations
 
+import glob
+import os
 import tomllib
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Any, Final
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Protocol
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.python.images import VERSION_FILE, choose_python_image
 from deployments.spec.python.poetry import format_specifier
 from deployments.spec.python.requirements import read_requirement_files
 from deployments.spec.python.script_block import find_script_block
@@ -19,6 +24,10 @@ TextReader = Callable[[str], str]
 PYPROJECT: Final = "pyproject.toml"
 REQUIREMENTS: Final = "requirements.txt"
 UNSUPPORTED_FILES: Final = ("environment.yml", "environment.yaml", "Pipfile")
+# People keep all kinds of things in these folders of their home.
+PERSONAL_FOLDERS: Final = ("Desktop", "Documents", "Downloads")
+# A lock file is only tested for its existence, and a script's block stands at its top.
+READ_MAX_BYTES: Final = 1 << 20
 
 
 class Tool(Enum):
@@ -44,6 +53,103 @@ class Dependencies:
     def has_extras(self) -> bool:
         """Whether the file can have extras and groups."""
         return self.tool not in (Tool.SCRIPT, Tool.PIP)
+
+
+class FileTree(Protocol):
+    """The files around a script: on a disk, in an upload or in a browser."""
+
+    def read_text(self, folder: Path, name: str) -> str:
+        """Return the text of a file, which is empty only if there is none. Raises Refusal if it cannot be read."""
+
+    def list_candidate_folders(self, start: Path) -> list[Path]:
+        """Return `start` and the folders above it that can be its project."""
+
+    def is_repository(self, folder: Path) -> bool:
+        """Say whether a folder is the top of a Git repository."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Project:
+    """A folder with its dependencies. Of a folder that `is_personal`, such as a home, only the script travels."""
+
+    tree: FileTree
+    folder: Path
+    dependencies: Dependencies | None = None
+    workspace_member: str = ""
+    is_personal: bool = False
+
+    def find_enclosing_folder(self) -> Path:
+        """Return the folder that also has the included requirements, as after `-r ../base.txt`, if that can travel."""
+        files, folders = self.list_required_files(), self.tree.list_candidate_folders(self.folder)
+        return next((top for top in folders if all(file.is_relative_to(top) for file in files)), self.folder)
+
+    def list_required_files(self) -> list[Path]:
+        """Return the files that travel if they exist, whatever the ignore files say."""
+        names = (self.dependencies.file, *self.dependencies.companions) if self.dependencies else ()
+        inside = (name for name in (VERSION_FILE, *names) if not name.startswith("/"))
+        return [Path(os.path.normpath(self.folder / name)) for name in inside]
+
+    def choose_image(self) -> str:
+        """Return the image with the Python that the project asks for. Raises Refusal."""
+        folders = self.tree.list_candidate_folders(self.folder)
+        texts = (self.tree.read_text(folder, VERSION_FILE) for folder in folders)
+        version_file, dependencies = next(filter(None, texts), ""), self.dependencies
+        requires_python = dependencies.requires_python if dependencies else ""
+        try:
+            return choose_python_image(version_file, requires_python)
+        except Refusal:
+            if dependencies and dependencies.tool is Tool.SCRIPT:  # it is independent of its project
+                return choose_python_image("", requires_python)
+            raise
+
+
+def find_project(tree: FileTree, start: Path, script: Path | None, *, within: Path | None = None) -> Project:
+    """Return the project at or above the folder `start`, but not above `within`. Raises Refusal."""
+    folders = [
+        folder for folder in tree.list_candidate_folders(start) if not within or folder.is_relative_to(within)
+    ]
+    project = next(_iter_projects(tree, folders), None)
+    if project is None:
+        is_in_repository = folders and tree.is_repository(folders[-1])
+        project = Project(
+            tree=tree, folder=folders[-1] if is_in_repository else start, is_personal=not folders
+        )
+    if script and script.suffix == ".py":
+        name = script.relative_to(project.folder).as_posix()
+        if block := find_script_dependencies(name, tree.read_text(project.folder, name)):
+            return replace(project, dependencies=block, workspace_member="")
+    is_bare = project.dependencies is None and not project.is_personal
+    if is_bare and (file := find_unsupported_file(partial(tree.read_text, project.folder))):
+        raise build_unsupported_file_refusal(str(project.folder / file))
+    return project
+
+
+def _iter_projects(tree: FileTree, folders: list[Path]) -> Iterator[Project]:
+    """Yield the folders that have a dependency file, the nearest first, and then those with an unsupported one."""
+    for index, folder in enumerate(folders):
+        if dependencies := find_folder_dependencies(partial(tree.read_text, folder)):
+            yield _find_workspace(tree, folder, folders[index + 1 :]) or Project(
+                tree=tree, folder=folder, dependencies=dependencies
+            )
+    for folder in folders:
+        if find_unsupported_file(partial(tree.read_text, folder)):
+            yield Project(tree=tree, folder=folder)
+
+
+def _find_workspace(tree: FileTree, member: Path, above: list[Path]) -> Project | None:
+    """Return the uv workspace that a project belongs to. That has its lock file, and the members that it needs."""
+    for folder in above:
+        read_text = partial(tree.read_text, folder)
+        if read_text("uv.lock") and (name := read_project_name(partial(tree.read_text, member))):
+            members, excluded = list_workspace_patterns(read_text)
+            if _matches_any(member, folder, members) and not _matches_any(member, folder, excluded):
+                dependencies = find_folder_dependencies(read_text)
+                return Project(tree=tree, folder=folder, dependencies=dependencies, workspace_member=name)
+    return None
+
+
+def _matches_any(path: Path, folder: Path, patterns: list[str]) -> bool:
+    return any(path.match(str(Path(glob.escape(str(folder)), pattern))) for pattern in patterns)
 
 
 def find_script_dependencies(name: str, source: str) -> Dependencies | None:
@@ -73,12 +179,13 @@ def find_folder_dependencies(read_text: TextReader) -> Dependencies | None:
         (PYPROJECT, own_tool, names_packages),
         (REQUIREMENTS, Tool.PIP, True),
         (PYPROJECT, own_tool, project or poetry or "dependency-groups" in pyproject),
-        ("setup.py", Tool.OTHER, "setup(" in read_text("setup.py")),
     )
     for file, tool, applies in candidates:
         if applies and read_text(file):
             included = tuple(read_requirement_files(file, read_text)) if tool is Tool.PIP else ()
             return Dependencies(file, tool, (*companions, *included), requires_python)
+    if "setup(" in read_text("setup.py"):
+        return Dependencies("setup.py", Tool.OTHER, companions, requires_python)
     return None
 
 

@@ -46,6 +46,8 @@ class Translation:
     errors: tuple[Problem, ...]
     not_carried: tuple[Problem, ...]
     assumed: tuple[Problem, ...]
+    # The text of the compose file, if a client has read only one.
+    compose_file: str = ""
 
     def document(self) -> dict[str, Any]:
         """Return the JSON that `./dms deployments translate --json` prints."""

@@ -39,6 +39,14 @@ class UploadedFolder:
             return None
         return b"".join(self._store.content(entry))
 
+    def read_beginning(self, name: str, max_bytes: int) -> bytes:
+        """Return the first bytes of an existing file."""
+        content = b""
+        for chunk in self._store.content(self._by_path[self._follow_links(name)]):
+            if len(content := content + chunk) >= max_bytes:
+                break
+        return content[:max_bytes]
+
     def read_text(self, name: str) -> str | None:
         """Return the same as text."""
         try:

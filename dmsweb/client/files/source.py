@@ -9,8 +9,10 @@ from functools import partial
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.text import decode_text_file
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.answers import Doubt
+from deployments.spec.formats.attached_compose import attach_compose_file
 from deployments.spec.translate.allowance_notes import merge_allowance_notes
 from deployments.spec.translate.compose import find_compose_service_names
 from deployments.spec.translate.notes import Translation
@@ -44,6 +46,8 @@ def read_project_files(
         translation = convert(numbers=replace(NUMBERS, port_own_from=_fetch_lowest_public_port(session)))
     if any(problem.needed_allowance for problem in translation.not_carried):
         translation = merge_allowance_notes(translation, _fetch_own_allowances(session))
+    if len(files) == 1 and content:
+        translation = replace(translation, compose_file=decode_text_file(content, errors="replace"))
     return files[0], translation
 
 
@@ -57,7 +61,8 @@ def finish_ensemble_text(
 ) -> tuple[str, list[Doubt]]:
     """Return the ensemble for what `read_project_files` has read, and report its warnings. Raises Refusal."""
     if isinstance(loaded, Translation):
-        return _report_translation(session, file, loaded, strict=strict)
+        text, differences = _report_translation(session, file, loaded, strict=strict)
+        return text if uploads is None else attach_compose_file(text, loaded.compose_file), differences
     text = read_valid_ensemble_text(file, loaded, uploads)
     return text, report_ensemble_warnings(session, file, text, strict=strict)
 

@@ -8,8 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from deployments.spec.python.dependencies import REQUIREMENTS, Tool
-from dmsweb.client.script.project import Project, list_candidate_folders
+from deployments.spec.python.dependencies import REQUIREMENTS, Project, Tool
 
 _MISSING_MODULE: Final = re.compile(r"No module named '?([A-Za-z_]\w*)('|$)", re.MULTILINE)
 # Packages whose names differ from those of their modules. The module's name may belong to a stranger's package.
@@ -43,7 +42,7 @@ def explain_missing_module(output: str, project: Project) -> str:
         return (
             f"only the script travels from {project.folder}; move it and {module} into a folder of their own"
         )
-    for folder in list_candidate_folders(project.folder)[1:]:
+    for folder in project.tree.list_candidate_folders(project.folder)[1:]:
         if _has_module(folder, module):
             return (
                 f"{module} lies above the project {project.folder}; add --upload {shlex.quote(str(folder))}"

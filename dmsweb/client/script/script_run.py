@@ -11,7 +11,7 @@ from pathlib import Path
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
 from deployments.spec.ensemble.job_defaults import derive_job_name
 from deployments.spec.ensemble.workload.python import PythonEnvironment
-from deployments.spec.python.images import VERSION_FILE
+from deployments.spec.python.dependencies import Project, find_project
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.git import read_commit
@@ -23,7 +23,7 @@ from dmsweb.client.script.command import (
     parse_script_command,
 )
 from dmsweb.client.script.hints import explain_misplaced_option, explain_missing_module
-from dmsweb.client.script.project import Project, find_project
+from dmsweb.client.script.project import LocalTree
 from dmsweb.client.single_task import FOLDER, SingleTask
 
 
@@ -66,7 +66,9 @@ class ScriptRun:
         upload = upload and upload.resolve()
         if upload and not origin.is_relative_to(upload):
             raise InvalidArgument(f"--upload {upload} does not contain {command.file or origin}")
-        project = find_project(origin, None if command.file_index is None else command.file, within=upload)
+        project = find_project(
+            LocalTree(), origin, None if command.file_index is None else command.file, within=upload
+        )
         if project.is_personal and command.file_index is None and not upload:
             raise InvalidArgument(f"{origin} is no project; change into the project's folder")
         if (options.extras or options.groups) and not (
@@ -106,11 +108,7 @@ class ScriptRun:
 
     def complete_upload_options(self, options: UploadOptions) -> UploadOptions:
         """Return the options with the files that always travel."""
-        dependencies = self.project.dependencies
-        names = (
-            [VERSION_FILE, dependencies.file, *dependencies.companions] if dependencies else [VERSION_FILE]
-        )
-        files = [Path(os.path.normpath(self.project.folder / name)) for name in names]
+        files = self.project.list_required_files()
         if self.command.file:
             files = [self.command.file] if self._is_script_alone else [self.command.file, *files]
         required = [

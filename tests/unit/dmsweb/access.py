@@ -227,6 +227,8 @@ TEAM_D: deployments/<owner:owner>/<str:name>/files/<str:allocation>/ deployments
 TEAM_D: deployments/<str:pk>/files/
 TEAM_D: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
 OP: deployments/<owner:owner>/<str:name>/move/
+TEAM_D: deployments/<owner:owner>/<str:name>/continue/
+TEAM_D: deployments/<str:pk>/continue/ POST:deployments/<str:pk>/continue/
 V: open/<str:name>/
 V: help/ help/<path:name>/ help/file/<path:name>
 V: client/
@@ -354,6 +356,8 @@ USE: deployments/<owner:owner>/<str:name>/files/<str:allocation>/ deployments/<s
 USE: deployments/<str:pk>/files/
 MANAGE: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
 OWNER: deployments/<owner:owner>/<str:name>/move/
+MANAGE: deployments/<owner:owner>/<str:name>/continue/
+MANAGE: deployments/<str:pk>/continue/ POST:deployments/<str:pk>/continue/
 USE: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
 USE: /dms/node/allocation/exec/connect /dms/node/allocation/exec/secret
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/

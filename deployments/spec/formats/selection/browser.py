@@ -7,29 +7,45 @@ So no ignored folder is listed, and the content of a possible credential never l
 from __future__ import annotations
 
 import base64
+import posixpath
+import re
+import shlex
 import sys
 import zlib
 from collections.abc import Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
 from typing import Final
 
 from pydantic import BaseModel, ValidationError
 
 from capabilities.rules.refusal import Refusal
+from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.spec.formats.selection.credentials import CONTENT_READ_BYTES, CREDENTIAL_CONTENT
 from deployments.spec.formats.selection.gitignore import GitIgnoreFile, GitPatterns, GitScope
 from deployments.spec.formats.selection.model import FolderEntry, Purpose, Reason, SelectionRequest
-from deployments.spec.formats.selection.select import select_files
+from deployments.spec.formats.selection.select import iter_argument_paths, select_files
+from deployments.spec.python.chosen_folder import TOP, ChosenFolder, ProjectCommand
+from deployments.spec.python.dependencies import PERSONAL_FOLDERS, READ_MAX_BYTES, UNSUPPORTED_FILES
 
 QUERY_MAX_BYTES: Final = 32 << 20
+# Only their existence decides what travels.
+UNREAD_FILES: Final = ("uv.lock", "pylock.toml", *UNSUPPORTED_FILES)
 
 
 class Query(BaseModel):
     """The known parts of the folder. The path of a folder is empty or ends with a slash, as does its name."""
 
     is_upload: bool
+    name: str = ""
+    # The command as it was typed, with its grid. With `is_project`, it has no image, and runs as a script does.
+    command: str = ""
+    grid: list[str] = []
+    workdir: str = ""
+    is_project: bool = False
     included: set[str] = set()
     listings: dict[str, list[str]] = {}
-    # In base64, because the encoding of an ignore file is unknown. None: there is no such file.
+    # In base64, because the encoding of an ignore or dependency file is unknown. None: there is no such file.
     ignore_files: dict[str, str | None] = {}
     has_credentials: dict[str, bool] = {}
 
@@ -51,6 +67,10 @@ class Answer(BaseModel):
     credential_pattern: str = CREDENTIAL_CONTENT.pattern
     check_bytes: int = CONTENT_READ_BYTES
     omissions: list[OmittedPath] = []
+
+
+class _IncompleteQueryError(Exception):
+    """The search for the project must not go on as if a file were missing, and ask for files that stay at home."""
 
 
 class _DescribedFolder:
@@ -82,14 +102,79 @@ class _DescribedFolder:
         patterns = GitPatterns(self.read_ignore_file(path) or b"", path)
         return GitScope((GitIgnoreFile("", patterns),), root=folder)
 
+    def find_required_paths(self, words: Sequence[str]) -> set[str]:
+        """Return the script and the files of its project. Raises Refusal for a folder such as a home."""
+        names = {entry.name for entry in self.list_entries("")}
+        if self._query.name in PERSONAL_FOLDERS or len(names.intersection(PERSONAL_FOLDERS)) > 1:
+            hint = "put the script into a folder of its own, and choose that"
+            raise Refusal("personal_folder", f"{self._query.name} is no project", hint=hint)
+        folder = ChosenFolder(self._is_file, self._read_project_file)
+        with suppress(Refusal):  # the form says that, once it has the files
+            return ProjectCommand.find(folder, words, self._query.workdir).list_required_paths()
+        return set()
+
+    def find_argument_paths(self, words: Sequence[str]) -> set[str]:
+        """Return the paths that the command names. One that does not exist has no effect."""
+        paths: set[str] = set()
+        for path, is_pattern in iter_argument_paths(words, mount=str(TOP), workdir=self._query.workdir):
+            paths.update([path, *self._expand_pattern(path)] if is_pattern else [path])
+        return paths
+
+    def _expand_pattern(self, pattern: str) -> list[str]:
+        """Return the matching paths as a shell does, without hidden files."""
+        matches = [""]
+        for step in pattern.split("/"):
+            matches = [
+                folder + entry.name + "/" * entry.is_folder
+                for folder in matches
+                if not folder or folder.endswith("/")
+                for entry in self.list_entries(folder)
+                if fnmatchcase(entry.name, step) and (step.startswith(".") or not entry.name.startswith("."))
+            ]
+        return [match.removesuffix("/") for match in matches]
+
+    def _is_file(self, path: str) -> bool:
+        folder = ""
+        for step in re.split("(?<=/)", path):
+            if folder not in self._query.listings:
+                self.answer.to_list.append(folder)
+                raise _IncompleteQueryError
+            if step not in self._query.listings[folder]:
+                return False
+            folder += step
+        return True
+
+    def _read_project_file(self, path: str) -> bytes:
+        if posixpath.basename(path) in UNREAD_FILES:
+            return b""
+        if (content := self.read_ignore_file(path)) is None and self.answer.to_read:
+            raise _IncompleteQueryError
+        return (content or b"")[:READ_MAX_BYTES]
+
+
+def _split_command(query: Query) -> list[str]:
+    """Return the words of all tasks. The form reports a command or a grid that cannot be read."""
+    words: list[str] = []
+    with suppress(ValueError, Refusal):
+        words = shlex.split(query.command)
+        words = ParameterGrid.parse(filter(None, map(str.strip, query.grid))).expand_words(words)
+    return words
+
 
 def answer_query(query: Query) -> Answer:
     """Return the omissions, or what is needed to find them. Raises Refusal for an invalid ignore file."""
-    folder = _DescribedFolder(query)
-    purpose = Purpose.UPLOAD if query.is_upload else Purpose.COPY
-    selection = select_files(
-        folder, SelectionRequest(purpose=purpose, included=query.included), max_count=sys.maxsize
+    folder, words = _DescribedFolder(query), _split_command(query)
+    try:
+        required = folder.find_required_paths(words) if query.is_project else set()
+    except _IncompleteQueryError:
+        return folder.answer
+    request = SelectionRequest(
+        purpose=Purpose.UPLOAD if query.is_upload else Purpose.COPY,
+        included=query.included | required,
+        arguments=folder.find_argument_paths(words),
+        uses_dockerignore=not query.is_project,
     )
+    selection = select_files(folder, request, max_count=sys.maxsize)
     answer = folder.answer
     if answer.to_read:  # these files may make the rest needless
         return Answer(to_read=answer.to_read)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import glob
 import os
-import posixpath
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 
+from deployments.spec.formats.selection.select import iter_argument_paths
 from dmsweb.client.errors import InvalidArgument
 
 
@@ -40,20 +39,12 @@ def _iter_existing_places(text: str, folder: Path) -> Iterator[Path]:
 
 
 def find_argument_paths(folder: Path, command: Sequence[str], *, mount: str, workdir: str) -> set[str]:
-    """Return the existing paths that a command names. It finds `folder` at `mount`, and starts in `workdir`.
-
-    The working directory and the folders above it are no such paths: `ls .` asks for no ignored file.
-    """
-    start = posixpath.normpath(posixpath.join(mount, workdir))
+    """Return the existing paths that a command names. It finds `folder` at `mount`, and starts in `workdir`."""
     paths: set[str] = set()
-    for word in set(_iter_possible_paths(command)):
-        place = posixpath.normpath(posixpath.join(start, word))
-        if "\0" in word or not place.startswith(f"{mount}/") or f"{start}/".startswith(f"{place}/"):
-            continue
-        path = place.removeprefix(f"{mount}/")
+    for path, is_pattern in iter_argument_paths(command, mount=mount, workdir=workdir):
         if os.path.lexists(folder / path):
             paths.add(path)
-        elif "*" in path and "/" in word and "*" not in word.partition("/")[0]:  # such as data/*.csv
+        elif is_pattern:
             paths.update(glob.glob(path, root_dir=folder))  # noqa: PTH207 - as in a shell, without hidden files
     return paths
 
@@ -77,13 +68,3 @@ def split_shell_words(command: Sequence[str]) -> list[str]:
         with suppress(ValueError):  # an unclosed quote: it is no shell script
             words += lexer
     return words
-
-
-def _iter_possible_paths(words: Sequence[str]) -> Iterator[str]:
-    """Yield the words, the values of options, and the files of `python -m`."""
-    for word in words:
-        yield from (word, word.partition("=")[2])
-    for option, value in pairwise(words):
-        if option == "-m":
-            module = value.replace(".", "/")
-            yield from (f"{module}.py", f"{module}/__main__.py")

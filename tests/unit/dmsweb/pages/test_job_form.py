@@ -5,19 +5,31 @@ from __future__ import annotations
 import base64
 import gzip
 import json
+import shlex
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.models import Deployment
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.version.selectors import find_job_spec
+from deployments.models import Allocation, Deployment
 from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
 from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.formats.selection.browser import Query, answer_query
+from deployments.storage.files.services import get_upload_store
+from dmsweb.client.files.selection.upload import select_upload_files
+from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import DISK, SingleTask, render_ensemble
+from dmsweb.home import Home
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
+from tests.support.folders import list_sent_files, write_files
+from tests.support.storage.file_store import upload_folder
 from tests.support.web.deployment_form import NEW, get_main_allocation, make_form_data
 
 pytestmark = pytest.mark.slow
@@ -117,3 +129,117 @@ def test_gitignore_that_takes_too_long_is_refused(bob: Any, monkeypatch: pytest.
     monkeypatch.setattr(folder_selection, "NUMBERS", replace(NUMBERS, folder_check_s=1.0))
     response = query_selection(bob, [".gitignore", "a" * 200], {".gitignore": b"*a" * 20 + b"b"})
     assert response.status_code == 400 and "take too long" in response.json()["detail"]
+
+
+PACKAGES = '[project]\nname = "lab"\ndependencies = ["six"]\nrequires-python = ">=3.13"\n'
+WORKSPACE = '[project]\nname = "all"\n[tool.uv.workspace]\nmembers = ["lab"]\n'
+PROJECTS = [
+    ("train.py --lr 1", {"train.py": "", ".dockerignore": "a", "a": "", ".env": "A=1"}),
+    ("train.py", {"train.py": "", "pyproject.toml": PACKAGES, "uv.lock": "", ".gitignore": "*"}),
+    ("python train.py", {"train.py": "# /// script\n# dependencies = []\n# ///\n", "requirements.txt": ""}),
+    (
+        "lab/go.py",
+        {"lab/go.py": "", "lab/pyproject.toml": PACKAGES, "pyproject.toml": WORKSPACE, "uv.lock": ""},
+    ),
+    (
+        "go.py --in data/a 'data/b/*.csv'",
+        dict.fromkeys(["go.py", "data/a/x", "data/b/y.csv", "data/b/z", "data/base.txt"], "")
+        | {
+            "requirements.txt": "-r data/base.txt",
+            ".python-version": "3.11",
+            ".gitignore": "data\n.python-version",
+        },
+    ),
+]
+
+
+def store_folder(people: Any, folder: Path, files: dict[str, str]) -> str:
+    write_files(folder, files)
+    store = get_upload_store(people.identity("bob"))
+    return store.commit_bundle(upload_folder(store, folder)).digest
+
+
+def select_as_browser(files: dict[str, str], command: str) -> tuple[set[str], set[str]]:
+    """Return the files that travel, and those whose content the site has asked for."""
+    query = Query(is_upload=True, is_project=True, command=command)
+    while (answer := answer_query(query)).to_list or answer.to_read:
+        for folder in answer.to_list:
+            inside = (path.removeprefix(folder).partition("/") for path in files if path.startswith(folder))
+            query.listings[folder] = list({name + slash for name, slash, _ in inside})
+        for path in answer.to_read:
+            query.ignore_files[path] = (
+                base64.b64encode(files[path].encode()).decode() if path in files else None
+            )
+    omitted = tuple(f"{omission.path}/" for omission in answer.omissions)
+    return {path for path in files if not f"{path}/".startswith(omitted)}, query.ignore_files.keys() & files
+
+
+@pytest.mark.parametrize(("command", "files"), PROJECTS)
+def test_script_of_the_form_is_the_job_of_run(bob, people, tmp_path, monkeypatch, command, files):
+    write_files(folder := tmp_path / "project", files)
+    monkeypatch.chdir(folder)
+    script = ScriptRun.find(shlex.split(command), ScriptOptions(), None)
+    task = script.complete_task(
+        SingleTask(
+            executor="docker", image="", command=(), cpu=None, ram=None, disk=DISK, uses_free_disk=True
+        )
+    )
+    options = script.complete_upload_options(task.build_upload_options(()))
+    sent, read = select_as_browser(files, command)
+    assert sent == list_sent_files(folder, select_upload_files(Home(tmp_path), folder, options))
+    assert read <= sent | {".gitignore"}
+
+    digest = store_folder(people, tmp_path / "sent", {path: files[path] for path in sent})
+    form = make_form_data("job", command=command, image="", results="") | {"field-folder": digest}
+    assert bob.post(NEW, form).status_code == 302
+    job, from_run = Deployment.objects.get(), render_ensemble(replace(task, folder=digest))
+    assert get_main_allocation(job) == parse_ensemble(from_run).require_ensemble().allocations["main"]
+    again = bob.get(f"{NEW}?again={job.pk}").context["asked"]
+    assert (again.mode, again.values["image"], again.values["folder"]) == ("form", "", digest)
+
+
+@pytest.mark.parametrize(
+    ("files", "field", "detail"),
+    [
+        ({"other.py": ""}, "command", "the folder has no train.py"),
+        ({"train.py": "", "Pipfile": ""}, "folder", "which uv cannot install"),
+        ({"train.py": "", "pyproject.toml": "["}, "folder", "no valid TOML"),
+        ({}, "folder", "choose your folder"),
+    ],
+)
+def test_project_that_cannot_run_is_refused_in_the_form(bob, people, tmp_path, files, field, detail):
+    digest = store_folder(people, tmp_path / "project", files) if files else ""
+    response = bob.post(NEW, make_form_data("job", image="") | {"field-folder": digest})
+    assert response.context["wrong"] == field and detail in response.text.lower().replace("toml", "TOML")
+    assert not Deployment.objects.exists()
+
+
+def test_home_folder_is_no_project(bob: Any) -> None:
+    response = query_selection(bob, ["Desktop/", "Downloads/", "train.py"], {}, is_project=True, name="bob")
+    assert response.status_code == 400 and "bob is no project" in response.json()["detail"]
+
+
+def test_failed_job_continues_with_corrected_files_and_its_results(bob, people, tmp_path):
+    broken = store_folder(people, tmp_path / "broken", {"train.py": "1/0"})
+    bob.post(NEW, make_form_data("job", image="", results="") | {"field-folder": broken})
+    job = Deployment.objects.get()
+    page, address = f"/deployments/{job.pk}/", f"/deployments/{job.pk}/continue/"
+    deployment_advance(job.pk)
+    factories.started(first := Allocation.objects.get())
+    deployment_advance(job.pk)
+    assert "corrected files" not in bob.get(page, follow=True).text
+    factories.report_ended(first, "exit_code", 1)
+    deployment_advance(job.pk)
+    assert "Continue with corrected files" in bob.get(page, follow=True).text
+
+    other = store_folder(people, tmp_path / "other", {"a.py": ""})
+    assert "the folder has no train.py" in bob.post(address, {"folder": other}).text
+    assert "does not have this folder" in bob.post(address, {"folder": ""}).text
+    fixed = store_folder(people, tmp_path / "fixed", {"train.py": "", "pyproject.toml": PACKAGES})
+    assert bob.post(address, {"folder": fixed, "base": 1}).status_code == 302
+    deployment_advance(job.pk)
+    workload = find_job_spec(Deployment.objects.get()).workload
+    assert (workload.image, workload.python.dependencies) == ("python:3.13", "pyproject.toml")
+    assert workload.files[0].bundle == fixed
+    second = Allocation.objects.exclude(pk=first.pk).get()
+    assert (second.replaces, second.resume, second.results_since) == (first, "on_node", first.results_since)

@@ -11,6 +11,8 @@ from django.utils import timezone
 
 from deployments.models import Part
 from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.formats.attached_compose import attach_compose_file
+from deployments.spec.translate.compose import translate_compose
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
 from tests.support.deployments import factories
@@ -247,3 +249,45 @@ def test_unchanged_compose_file_keeps_its_volume(scene: Scene, name_in_file: str
     shown = Pages(scene).post("change/", source=name_in_file + compose, base=1)
     db = parse_ensemble(shown.context["draft"].text).require_ensemble().allocations["db"]
     assert [volume.src for volume in db.volumes] == ["shop_data"]
+
+
+COMPOSE = """\
+# The shop
+services:
+  web:
+    image: web:1  # the front
+    cpus: 0.1
+    environment:
+      HOME_PAGE: ${PAGE:-index}
+"""
+
+
+def get_editor_text(pages: Pages, query: str = "") -> str:
+    return pages.client.get(f"{pages.base}change/{query}").context["source"]
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+def test_change_shows_the_own_compose_file_also_after_edits(scene: Scene, is_pinned: bool) -> None:
+    peer = Node.objects.first().peer_id if is_pinned else ""
+    scene.key = scene.ask("new", Ensemble=COMPOSE, Name="shop", On=peer)["EnsembleID"]
+    scene.work()
+    pages = Pages(scene)
+    assert get_editor_text(pages) == COMPOSE
+    assert get_editor_text(pages, "?translation=1") == scene.row.source and "The shop" not in scene.row.source
+
+    form = field("variables", "HOME_PAGE=index", "HOME_PAGE=index\nPRICE=5$")
+    review = pages.post("change/", source=COMPOSE.replace("web:1", "web:2"), base=1, **form)
+    pages.post("change/", 302, source=review.context["draft"].shown, base=1, apply=1)
+    scene.work()
+    scene.ask("update/scale", ID=scene.key, Replicas={"web": 2})
+    shown = get_editor_text(pages)
+    assert all(part in shown for part in ("web:2  # the front", "${PAGE:-index}", "5$$", "replicas"))
+    assert {node.peer for node in parse_ensemble(scene.row.source).written.nodes.values()} == {peer}
+
+
+def test_change_shows_the_translation_of_a_file_that_needs_local_values(scene: Scene) -> None:
+    compose = COMPOSE + "    user: ${OWNER:-root}\n"
+    translation = translate_compose(compose, project="shop", environ={"OWNER": "local"}).text
+    scene.key = scene.ask("new", Ensemble=attach_compose_file(translation, compose))["EnsembleID"]
+    assert get_editor_text(Pages(scene)) == translation
+    assert 'id="translation-note"' in Pages(scene).get("change/")
