@@ -35,7 +35,7 @@ def run() -> list[Result]:
             few, many = (_run_sweep(client, count) for count in (FEW_RUNS, MANY_RUNS))
             try:
                 command, request = partial(_compare_by_command, site), client.compare
-                first_s = [_time_call(command, sweep) for sweep in (many, few)]
+                first_s = [_time_call(request, sweep) for sweep in (many, few)]
                 command_s, request_s = (_time_in_turns(call, many, few) for call in (command, request))
             finally:
                 for sweep in (few, many):

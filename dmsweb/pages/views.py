@@ -17,7 +17,6 @@ from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
 from deployments.pages.actions.rows import build_row_actions
 from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
-from deployments.pages.comparison.namesakes import describe_namesake_rows
 from deployments.pages.listing import (
     DeploymentRow,
     build_deployment_rows,
@@ -98,7 +97,6 @@ def overview(request: HttpRequest) -> HttpResponse:
         "rows": table,
         "row_actions": build_row_actions(identity, table),
         "job_progress": load_row_progress(identity, table),
-        "differences": describe_namesake_rows(identity, table),
         "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": list_managed_join_requests(identity)[:SHOWN],

@@ -20,10 +20,10 @@ RATES = ["0.1", "0.01", "0.001", "0.0001"]
 # The rate 0.01 learns best. Each run waits after half of its steps.
 TRAINING = """
 log() { awk -v lr=$LR -v first=$1 -v last=$2 'BEGIN {
-  miss = log(lr / 0.012) / log(10); srand(lr * 10000)
+  miss = lr == 0.01 ? 0 : lr == 0.1 ? 0.6 : lr == 0.001 ? 1.2 : 2.4
   for (step = first; step <= last; step++) {
-    loss = 0.2 + miss * miss / 8 + 2 * exp(-step / (120 + 90 * miss * miss))
-    printf "%d,%.4f,%s\\n", step, loss + rand() / 12, step % 50 ? "" : 1 / (1 + loss)
+    loss = 0.2 + miss / 8 + 2 / (1 + step / (20 + 40 * miss))
+    printf "%d,%.4f,%s\\n", step, loss + step * step % 97 / 1500, step % 50 ? "" : 1 / (1 + loss)
   } }' >>out/metrics.csv; }
 mkdir -p out; echo step,train_loss,val_accuracy >out/metrics.csv
 log 1 500; echo halfway; until [ -e /tmp/finish ]; do sleep 0.2; done
@@ -57,12 +57,12 @@ def test_best_model_of_a_sweep_is_three_clicks_away(browser, site, tmp_path):
         for task in sweep.tasks():
             site.cli("exec", task.job.id, "--", "touch", "/tmp/finish")
         sweep.wait()
-        expect(page.get_by_role("region", name="Best run")).to_contain_text("0.8326", timeout=60_000)
+        expect(page.get_by_role("region", name="Best run")).to_contain_text("0.807", timeout=60_000)
         expect(page.locator(".comparison-notes")).to_have_count(0, timeout=60_000)
 
         page = window.open("/deployments/")
         page.get_by_role("link", name="rates").click()
-        expect(page.locator("#best-tasks")).to_contain_text("The highest val_accuracy, 0.8326 with LR=0.01")
+        expect(page.locator("#best-tasks")).to_contain_text("The highest val_accuracy, 0.807 with LR=0.01")
         check_page_layout(window, "compare-sweep")
         page.get_by_role("link", name="Compare all tasks").click()
         expect(overlay.locator("canvas")).to_be_visible()
@@ -81,7 +81,7 @@ def test_best_model_of_a_sweep_is_three_clicks_away(browser, site, tmp_path):
         assert window.complaints == []
 
         printed = site.cli("compare", "rates", "--download", str(tmp_path / "best"))
-        assert printed.stdout.splitlines()[1].split()[1:4] == ["rates#1", "0.01", "0.8326"]
+        assert printed.stdout.splitlines()[1].split()[1:4] == ["rates#1", "0.01", "0.807"]
         assert (tmp_path / "best/out/model.pt").read_text() == "weights for 0.01\n"
         table = csv.DictReader(site.cli("compare", "rates", "--csv").stdout.splitlines())
         assert [row["LR"] for row in table] == ["0.01", "0.1", "0.001", "0.0001"]

@@ -147,7 +147,7 @@ def test_queries_do_not_grow_with_shared_and_public_rows(people, path):
         invoke(identity=people.identity("alice"), path=f"/dms/{behavior}", payload=payload, source="rest")
     counts = []
     for rows in (1, 2, 3):
-        service = people.deploy(status="Running", team=Team.objects.get())
+        service = people.deploy(status="Running", team=Team.objects.get(), only_tasks=False)
         instance = create_instance_row(service, people.node, status="running", exposed="80")
         cache.set(f"probe:{instance.pk}::80", True)
         address = {"name": f"web{rows}", "only": service.pk, "port": 80, "access": Access.values[-1]}

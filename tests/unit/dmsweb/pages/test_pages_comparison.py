@@ -266,4 +266,4 @@ def test_lists_tell_jobs_of_the_same_name_apart(people):
     bob = people.client("bob")
     notes = [build_deployment_cells(item)["note"] for item in bob.get("/api/v1/deployments/").json()["items"]]
     assert notes == ["", "LR=0.01", "LR=0.1"]
-    assert all(b">LR=0.01<" in bob.get(url).content for url in ("/deployments/", "/"))
+    assert b">LR=0.01<" in bob.get("/deployments/").content

@@ -89,7 +89,8 @@ def test_list_is_paginated(people):
 @pytest.mark.parametrize("path", ["/", "/deployments/"])
 def test_list_query_count_is_constant(path, people):
     client = people.client("alice")
-    people.deploy("bob")
+    for _ in range(2):  # jobs of the same name cost one query for all
+        people.deploy("bob")
     client.get(path)
     with CaptureQueriesContext(connection) as few:
         client.get(path)
