@@ -17,7 +17,8 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_address
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
-from deployments.monitoring.curves.rules.facts import Curve, format_value
+from deployments.monitoring.curves.rules.facts import Curve
+from deployments.monitoring.curves.rules.numbers import format_value
 from deployments.monitoring.curves.services import load_job_metrics
 from deployments.monitoring.results.job_results import JobResults
 from deployments.pages.tabs.views import load_deployment_header

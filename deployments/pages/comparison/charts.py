@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.monitoring.curves.rules.facts import format_value
+from deployments.monitoring.curves.rules.numbers import format_value
 from deployments.pages.comparison.rules.parameters import format_parameters
 from deployments.pages.comparison.rules.table import ComparedRun, Comparison, MetricColumn
 

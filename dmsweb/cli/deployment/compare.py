@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.monitoring.curves.rules.facts import format_value
+from deployments.monitoring.curves.rules.numbers import format_value
 from dmsweb.cli.common.listing import GAP
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command

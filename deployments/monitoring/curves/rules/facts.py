@@ -11,6 +11,7 @@ from typing import Final
 
 from deployments.monitoring.curves.rules.columns import Axis, clean_curve_name
 from deployments.monitoring.curves.rules.files import FileFormat, MetricsFile
+from deployments.monitoring.curves.rules.numbers import format_value
 from deployments.monitoring.curves.rules.series import Run, Series, get_value, thin_points
 from deployments.monitoring.curves.rules.summary import FileSummary
 from deployments.monitoring.curves.rules.table import CURVES_MAX
@@ -195,11 +196,6 @@ def _describe_unreadable_lines(name: str, summary: FileSummary) -> str:
 
 def _format_count(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'s' * (count > 1)}"
-
-
-def format_value(value: float) -> str:
-    """Return a metric with four significant digits, or all digits of a large count."""
-    return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
 
 
 def format_position(position: float) -> str:

@@ -42,3 +42,8 @@ def parse_number(cell: str, *, decimal_comma: bool = False) -> float | None:
         return float(cell.replace(",", ".") if decimal_comma else cell)
     except ValueError:
         return None
+
+
+def format_value(value: float) -> str:
+    """Return a metric with four significant digits, or all digits of a large count."""
+    return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
