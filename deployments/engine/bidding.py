@@ -312,9 +312,7 @@ class Bidder:
     def _load_queue_ahead(self, ensemble: Ensemble) -> QueueAhead:
         deployment = self._deployment
         demand = bidding.compute_demand(ensemble)
-        return queue.compute_queue_ahead(
-            deployment.orchestrator, demand, owner=deployment.owner, deployment=deployment
-        )
+        return queue.compute_queue_ahead(deployment.orchestrator, demand, deployment=deployment)
 
     def _hold_back_for_results(
         self, facts: DeploymentFacts, action: RequestBids, ensemble: Ensemble
@@ -441,7 +439,7 @@ class Bidder:
         for node in rounds.list_local_nodes():
             if node.lost_at or node.left_at:
                 continue
-            ahead = queue.compute_queue_ahead(node, demand, owner=deployment.owner, deployment=deployment)
+            ahead = queue.compute_queue_ahead(node, demand, deployment=deployment)
             obstacles = bidding.offers(node, requested, None, owner=deployment.owner, ahead=ahead)
             relocatable |= {name for name, lines in obstacles.items() if not lines and homes[name] != node.pk}
         return tuple(sorted(relocatable))

@@ -423,7 +423,7 @@ def plan_placement(
         demand=demand.document(),
         queue_wanted=queue_wanted,
     )
-    ahead = queue.compute_queue_ahead(node, demand, owner=owner, deployment=deployment)
+    ahead = queue.compute_queue_ahead(node, demand, deployment=deployment)
     requested = build_deployment_bid_request(deployment, config)
     alone = own_site or not Peer.objects.exists()
     allowed = (

@@ -85,7 +85,7 @@ def require_would_bid(invoker: Identity, deployment: Deployment, rows: Sequence[
                 RequestedEnsemble.from_ensemble(ensemble), claimant=build_deployment_claimant(deployment)
             )
             parts = tuple(part for requested_node in requested.nodes for part in requested_node.parts)
-            ahead = compute_queue_ahead(host_node(), Demand(parts), owner=None)
+            ahead = compute_queue_ahead(host_node(), Demand(parts))
             ahead = ahead if node == host_node() else ahead.get_for_node(node)
             for lines in offers(node, requested, None, owner=invoker, ahead=ahead).values():
                 if reasons := [line for line in lines if not line["check"].startswith(LEFT_TO_THE_LEDGER)]:

@@ -47,7 +47,7 @@ def respond_to_bid_request(
     )
     # Work of other sites comes after the deployments that wait here, like any that does not queue.
     parts = tuple(part for node in requested.nodes for part in node.parts)
-    ahead = compute_queue_ahead(host_node(), Demand(parts, lasts_s=requested.lasts_s), owner=None)
+    ahead = compute_queue_ahead(host_node(), Demand(parts, lasts_s=requested.lasts_s))
     if not binding:
         return [
             bid.bid for bid in build_local_bids(row, requested, None, owner=invoker, now=now, ahead=ahead)

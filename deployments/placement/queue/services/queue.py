@@ -59,13 +59,10 @@ def has_queued_deployments() -> bool:
     return Deployment.objects.filter(build_queued_filter()).exists()
 
 
-def compute_queue_ahead(
-    node: Node, demand: Demand, *, owner: Identity | None, deployment: Deployment | None = None
-) -> QueueAhead:
+def compute_queue_ahead(node: Node, demand: Demand, *, deployment: Deployment | None = None) -> QueueAhead:
     """Return the queued deployments that come before one with this demand, and what is kept for them.
 
-    These are all in the queue, or those before `deployment` if it queues too. `owner`: who reads about them, None for
-    another site.
+    These are all in the queue, or those before `deployment` if it queues too.
     """
     if not has_queued_deployments():
         return NOBODY_AHEAD
@@ -77,9 +74,7 @@ def compute_queue_ahead(
     turns = QueueSnapshot.from_queue(node, keys, None)
     if turns is None:
         return NOBODY_AHEAD
-    team_id = deployment.team_id if deployment is not None else None
-    reader = None if deployment is not None and deployment.with_people else owner
-    ahead_by_node = {key: turns.compute_ahead(key, demand, reader, team_id) for key in turns.of_node}
+    ahead_by_node = {key: turns.compute_ahead(key, demand) for key in turns.of_node}
     here = ahead_by_node.pop(node.pk, NOBODY_AHEAD)
     others = {key: ahead for key, ahead in ahead_by_node.items() if ahead != NOBODY_AHEAD}
     return replace(here, others=others) if others else here
@@ -333,10 +328,7 @@ def _update_wait_reasons(node: Node, turns: QueueSnapshot) -> None:
         turn = turns.found.get(row.pk)
         if turn is None or not turn.lacks:
             continue
-        reader = None if row.with_people else row.owner
-        gaps = annotate_queue_gaps(
-            turn.lacks, turn.missing, turns.describe_ahead(turn.behind, reader, row.team_id), BEHIND
-        )
+        gaps = annotate_queue_gaps(turn.lacks, turn.missing, turns.describe_ahead(turn.behind), BEHIND)
         lines = [
             build_reason_line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps
         ]

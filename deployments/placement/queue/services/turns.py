@@ -1,4 +1,4 @@
-"""The queue of a site at one moment: whose turn it is, who waits for whom, and what the others may know about that."""
+"""The queue of a site at one moment: whose turn it is, and who waits for whom."""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ from uuid import UUID
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.models import Identity
 from capabilities.rules.snapshot import cache_reads, group_reads
-from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
 from deployments.placement.bids.services.predecessors import list_pending_predecessors
 from deployments.placement.bids.services.rounds import list_local_nodes
@@ -104,7 +102,6 @@ class QueueSnapshot:
         schedule = schedule_queue(list(self.of_node.values()), queue, planned_max=NUMBERS.queue_planned_max)
         self.found = {key: turn for key, (_, turn) in schedule.items()}
         self.nodes = {key: open_nodes[number] for key, (number, _) in schedule.items()}
-        self._seeing: dict[int, bool] = {}
 
     @classmethod
     def from_queue(cls, node: Node, keys: Sequence[str], usage: UsageDocument | None) -> Self | None:
@@ -116,10 +113,7 @@ class QueueSnapshot:
         if not keys:
             return None
         fields = (
-            "name",
             "owner",
-            "team_id",
-            "with_people",
             "demand",
             "queued_at",
             "reason",
@@ -130,7 +124,7 @@ class QueueSnapshot:
             "running_at",
         )
         first = keys[: NUMBERS.queue_scan_max]
-        rows = Deployment.objects.filter(pk__in=first).select_related("owner").only(*fields)
+        rows = Deployment.objects.filter(pk__in=first).only(*fields)
         rows_by_key = {row.pk: row for row in rows}
         site = [node, *(site_node for site_node in list_local_nodes() if site_node.pk != node.pk)]
         with cache_reads():
@@ -144,32 +138,17 @@ class QueueSnapshot:
             return None
         return cls(capacities, site, [rows_by_key[key] for key in first if key in rows_by_key])
 
-    def describe_ahead(
-        self, ahead: Sequence[str], reader: Identity | None, team_id: int | None = None
-    ) -> str:
-        """Return for whom resources are kept, and what the first of them waits for.
+    def describe_ahead(self, ahead: Sequence[str]) -> str:
+        """Return for how many deployments resources are kept, and what the first of them waits for.
 
-        `reader` gets only the names of deployments that they may see; None is another site, or the people with
-        whom a deployment is shared. If the text is for a deployment of a team, all its members read it.
+        The text has no names: it is stored, and sharing or a new team gives it other readers later. The list of the
+        queue has the names that each reader may see.
         """
         if not ahead:
             return ""
-        row, turn = self.rows[ahead[0]], self.found[ahead[0]]
-        needed = " and ".join(dict.fromkeys(reason.needed for reason in turn.missing))
-        name = (
-            row.name if reader and self._may_see(row, reader, team_id) else "another deployment in the queue"
-        )
+        needed = " and ".join(dict.fromkeys(reason.needed for reason in self.found[ahead[0]].missing))
         more = f", and for {len(ahead) - 1} more" if len(ahead) > 1 else ""
-        return f"{name}, which {f'waits for {needed}' if needed else 'comes first'}{more}"
-
-    def _may_see(self, row: Deployment, reader: Identity, team_id: int | None) -> bool:
-        if team_id is not None:
-            return row.team_id == team_id
-        if row.owner_id == reader.pk:
-            return True
-        if reader.pk not in self._seeing:
-            self._seeing[reader.pk] = can_see_all_deployments(reader)
-        return self._seeing[reader.pk]
+        return f"another deployment in the queue, which {f'waits for {needed}' if needed else 'comes first'}{more}"
 
     def suggest_backfill(self, forecast: CapacityForecast, demand: Demand) -> str:
         """Return how a deployment can start on a node although others come first there."""
@@ -182,9 +161,7 @@ class QueueSnapshot:
             return BEHIND
         return f"let it end within {format_time_span(window_s)} (max_runtime) to start now, or {BEHIND}"
 
-    def compute_ahead(
-        self, node_id: UUID, demand: Demand, reader: Identity | None, team_id: int | None
-    ) -> QueueAhead:
+    def compute_ahead(self, node_id: UUID, demand: Demand) -> QueueAhead:
         """Return who comes before a deployment with this demand on a node, and what is kept for them there."""
         forecast = self.of_node.get(node_id)
         if forecast is None:
@@ -198,7 +175,7 @@ class QueueSnapshot:
             len(first),
             kept,
             ports,
-            self.describe_ahead(first, reader, team_id),
+            self.describe_ahead(first),
             self.suggest_backfill(forecast, demand),
         )
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.apps import apps
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -13,16 +16,15 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.services import share_deployment
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import RESOURCES_FREED_TASK, handle_freed_resources
 from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import BidRequest, Deployment
 from deployments.placement.queue.services import queue
 from deployments.placement.queue.services.queue import compute_queue_ranks
+from deployments.placement.queue.services.turns import QueueSnapshot
 from deployments.placement.services import commit
 from deployments.rules import states
-from deployments.rules.sharing import Level
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
@@ -85,7 +87,7 @@ def test_queued_deployment_shows_its_position_and_starts_when_capacity_is_free(
     assert second.reason == "waiting: 2 cores wanted, 0.5 cores free"
     waits_long(second)
     third = deploy(node, owner, 0.5, queue=True)
-    kept = "the rest is kept for one, which waits for 2 cores"
+    kept = "the rest is kept for another deployment in the queue, which waits for 2 cores"
     assert kept in third.reasons[0]["message"]
     assert compute_queue_ranks([third, second, first]) == {second.pk: (1, 2), third.pk: (2, 2)}
     assert list_advanceable_deployments(node, timezone.now()) == []  # the first one starts
@@ -98,7 +100,7 @@ def test_queued_deployment_shows_its_position_and_starts_when_capacity_is_free(
     handle_freed_resources(node)
     assert (status(second), status(third)) == (states.PROVISIONING, "queued")
     assert second.reason == ""
-    assert third.reason.endswith("0 cores free; the rest is kept for one, which comes first")
+    assert third.reason.endswith("the rest is kept for another deployment in the queue, which comes first")
     assert second.queued_at is None
     assert second.deadline_at - deadline >= timedelta(hours=1)
     handle_freed_resources(node)
@@ -119,8 +121,8 @@ def test_queue_reason_is_updated_while_waiting(node, owner) -> None:
     assert (status(waits), status(behind)) == ("queued", "queued")
     assert waits.reason == "waiting: 2 cores wanted, 1 core free"
     assert waits.reasons[0]["available"] == "1 core"
-    text = "waiting: 0.5 cores wanted, 0 cores free; the rest is kept for one, which waits for 2 cores"
-    assert behind.reason == text
+    kept = "the rest is kept for another deployment in the queue, which waits for 2 cores"
+    assert behind.reason == f"waiting: 0.5 cores wanted, 0 cores free; {kept}"
     end(node, second)
     handle_freed_resources(node)
     assert (status(waits), waits.reason) == (states.PROVISIONING, "")
@@ -151,7 +153,6 @@ def test_unqueued_work_may_overtake_for_an_hour_and_afterwards_only_if_short(nod
         states.FAILED,
         states.PROVISIONING,
     ]
-    # Bob does not get the name of what others wait for.
     assert "kept for another deployment in the queue, which waits for 1 core" in pushy.reason
     assert pushy.reasons[0]["hint"].startswith("let it end within 1 h (max_runtime) to start now, or wait")
     end(node, first)
@@ -159,18 +160,49 @@ def test_unqueued_work_may_overtake_for_an_hour_and_afterwards_only_if_short(nod
     assert status(waits) == states.PROVISIONING
 
 
-def test_queue_reason_of_a_shared_deployment_hides_the_owners_other_deployments(node, owner) -> None:
+def list_stored_rows_with(text: str) -> set[str]:
+    """Return the kinds of rows of which a column has the text."""
+    return {
+        model.__name__
+        for model in apps.get_app_config("deployments").get_models()
+        if text in str(list(model._base_manager.values_list()))
+    }
+
+
+def queue_behind_secret_work(node, owner) -> Deployment:
     deploy(node, owner, 1.5)
     first = deploy(node, owner, 1, queue=True)
     waits_long(first)
+    Deployment.objects.filter(pk=first.pk).update(name="secret, work")
     second = deploy(node, owner, 0.25, queue=True)
+    assert status(deploy(node, owner, 0.25)) == states.FAILED
     handle_freed_resources(node)
+    Deployment.objects.filter(pk=first.pk).update(name="renamed")
+    return second
+
+
+def test_no_stored_reason_names_the_deployment_ahead(node, owner) -> None:
+    queue_behind_secret_work(node, owner)
+    assert list_stored_rows_with("kept for another deployment") >= {"Deployment", "DeploymentEvent"}
+    assert list_stored_rows_with("secret") == set()
+
+
+def test_migration_removes_names_from_stored_reasons(node, owner, monkeypatch) -> None:
+    monkeypatch.setattr(
+        QueueSnapshot, "describe_ahead", lambda *_: "secret, work, which waits for 1 core, and for 2 more"
+    )
+    second = queue_behind_secret_work(node, owner)
+    assert list_stored_rows_with("secret") >= {"Deployment", "DeploymentEvent"}
+
+    migration = import_module("deployments.migrations.0088_queue_reasons_without_names")
+    migration.remove_names(apps, SimpleNamespace(connection=connection))
+
+    assert list_stored_rows_with("secret") == set()
     second.refresh_from_db()
-    assert f"kept for {first.name}" in second.reason
-    share_deployment(second, factories.make_owner("bob").did, Level.SEE, actor=owner, path="")
-    handle_freed_resources(node)
-    second.refresh_from_db()
-    assert "kept for another deployment in the queue" in second.reason
+    assert second.reason == str(second.reason_statement)
+    assert second.reason.endswith(
+        "for another deployment in the queue, which waits for 1 core, and for 2 more"
+    )
 
 
 def test_job_that_ends_before_the_predicted_start_may_go_ahead(node, owner) -> None:
@@ -180,7 +212,7 @@ def test_job_that_ends_before_the_predicted_start_may_go_ahead(node, owner) -> N
     waits = deploy(node, owner, 2, queue=True)
     late = deploy(node, owner, 0.25, max_runtime_s=1_260)
     assert (status(waits), status(late)) == ("queued", states.FAILED)
-    assert "kept for one, which waits for 2 cores" in late.reason
+    assert "kept for another deployment in the queue, which waits for 2 cores" in late.reason
     assert late.reasons[0]["hint"].startswith("let it end within 19 min 5")
     assert status(deploy(node, owner, 0.25, max_runtime_s=1_140)) == states.PROVISIONING
 
