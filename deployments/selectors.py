@@ -205,7 +205,7 @@ def _find_deployment(identity: Identity, key: str) -> Deployment | None:
     if exact_match := rows.filter(pk=key).first():
         return exact_match
     # Only the caller's own name comes before an id: anybody could call theirs like the beginning of one.
-    prefix_matches = list(rows.filter(_build_id_prefix_filter(key)).order_by("-created_at")[: SHOWN + 1])
+    prefix_matches = list(rows.filter(build_id_prefix_filter(key)).order_by("-created_at")[: SHOWN + 1])
     if prefix_matches and not rows.filter(owner=identity, name=key).exists():
         if len(prefix_matches) > 1:
             raise _build_ambiguity_refusal(
@@ -245,7 +245,8 @@ def find_last_active_deployment(newest_first: QuerySet[Deployment]) -> Deploymen
     return started.deployment if started else newest
 
 
-def _build_id_prefix_filter(key: str) -> Q:
+def build_id_prefix_filter(key: str) -> Q:
+    """Match the ids that begin with `key`. Less than a short id would match by chance, so it matches none."""
     return Q(pk__startswith=key) if ID_SHORT <= len(key) <= ID_LENGTH else Q(pk__in=())
 
 
@@ -254,7 +255,7 @@ def _build_not_found_refusal(identity: Identity, key: str) -> Refusal:
     refusal.hint = (
         f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} ps --all lists them"
     )
-    own = Array.objects.filter(Q(name=key) | _build_id_prefix_filter(key), owner=identity)
+    own = Array.objects.filter(Q(name=key) | build_id_prefix_filter(key), owner=identity)
     if not get_scoped_deployment_id(identity) and own.exists():
         refusal.hint = f"that is an array; {DMS} deployments array --help lists the commands for it"
     return refusal
@@ -270,7 +271,7 @@ def get_allocation(identity: Identity, key: str, name: str, to: str, *, replaced
     if head and not name:
         has_allocation = Q(allocations__name=tail.partition("~")[0].rpartition(".")[2]) | Q(allocations=None)
         certain = visible_to(identity).filter(
-            _build_id_prefix_filter(head) | (Q(owner=identity, name=head) & has_allocation)
+            build_id_prefix_filter(head) | (Q(owner=identity, name=head) & has_allocation)
         )
         if certain.exists() or (find_owner_filter(head) is None and _find_deployment(identity, key) is None):
             key, name = head, tail

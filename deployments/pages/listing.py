@@ -27,7 +27,7 @@ from deployments.pages.arrays.lines import (
 )
 from deployments.placement.queue.services.queue import compute_queue_ranks
 from deployments.rules.outcomes import Outcome
-from deployments.selectors import list_deployments, sum_needed_resources
+from deployments.selectors import build_id_prefix_filter, list_deployments, sum_needed_resources
 from node.machine.rules.resources import Resources
 from node.pages.rules.states import FAILURES_SHOWN_APART, NOT_ANSWERING
 from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
@@ -305,7 +305,7 @@ def load_deployment_listing(identity: Identity, query: Mapping[str, str]) -> Dep
     search, status, owner, site = (query.get(key, "").strip()[:SEARCH_MAX] for key in FILTER_PARAMETERS)
     sort = query.get("sort", "") or DEFAULT_SORT
     field = SORTS.get(sort.lstrip("-")) or SORTS[DEFAULT_SORT.lstrip("-")]
-    conditions = Q(name__icontains=search) | Q(id__startswith=search.lower()) if search else Q()
+    conditions = Q(name__icontains=search) | build_id_prefix_filter(search.lower()) if search else Q()
     if owner:
         conditions &= Q(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
     rows, arrays = (

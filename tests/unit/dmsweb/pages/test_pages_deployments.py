@@ -52,7 +52,6 @@ def test_totals_count_completed_and_stopped_separately(people):
 def test_the_list_filters_sorts_and_totals(people):
     for status in ("Running", "Running", "Failed"):
         people.deploy("bob", status=status)
-    # The search also matches the start of an id, so the name is not hexadecimal.
     Deployment.objects.filter(pk=people.deploy("alice", status="Running").pk).update(name="alpha")
     client = people.client("alice")
     listing = client.get("/deployments/?status=Running").context["listing"]
@@ -66,6 +65,13 @@ def test_the_list_filters_sorts_and_totals(people):
         row.deployment.name for row in client.get("/deployments/?sort=-name").context["listing"].rows
     ]
     assert client.get("/deployments/?sort=nonsense&status=nonsense&page=nonsense").status_code == 200
+
+
+def test_name_filter_matches_an_id_only_from_its_short_form_on(people):
+    key = people.deploy("bob").pk
+    Deployment.objects.update(name="zzz")
+    pages = [people.client("bob").get(f"/deployments/?q={key[:length]}") for length in (1, 7, 8, 64)]
+    assert [len(page.context["listing"].rows) for page in pages] == [0, 0, 1, 1]
 
 
 def test_list_is_paginated(people):
