@@ -48,7 +48,7 @@ COLUMNS = (
     ("owner", "Owner"),
     ("node", "Machine"),
     ("size", "Size"),
-    ("used", "Last use"),
+    ("used", "Last mounted"),
 )
 
 

@@ -112,7 +112,7 @@ def volume_selector_options(function: Callable[..., None]) -> Callable[..., None
     return function
 
 
-@cli_command("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
+@cli_command("show", help="Show a volume: its size, last mount, quota, and what mounts it.", group=volume)
 @volume_selector_options
 def show(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     payload = build_volume_selector(name, number, Owner=owner)
@@ -127,7 +127,7 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             ("owner", _format_owner(response)),
             ("team", response["Team"] or "-"),
             ("size", _format_volume_size(response)),
-            ("last use", format_timestamp(response.get("MountedAt") or "-")),
+            ("last mounted", format_timestamp(response.get("MountedAt") or "-")),
             ("created", format_timestamp(response["CreatedAt"])),
             (
                 "owner's disk quota",
