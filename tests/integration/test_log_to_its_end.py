@@ -127,6 +127,6 @@ def test_crash_looping_service_shows_the_last_nonempty_log(node: Node) -> None:
     assert said == [b"... this is the log of attempt 2: attempt 4 has written nothing yet\n"]
     follower = source.read(row.pk, LogQuery(follow=True), tell=said.append, stopped=lambda: len(said) > 2)
     assert b"".join(follower) == b"no such database\n"
-    assert said[2] == b"... attempt 4 begins\n"
+    assert said[1:] == [b"... this is the log of attempt 2\n", b"... attempt 4 begins\n"]
     assert b"".join(source.read(row.pk, LogQuery(attempt=4), tell=said.append)) == b""
     Deployment.objects.filter(pk=row.deployment_id).update(status=states.RUNNING)

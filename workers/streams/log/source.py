@@ -118,7 +118,7 @@ class AllocationLogs:
             cursor.switch_attempt(attempt)
             anchor_log_cursor(AttemptLog(allocation, attempt), query, cursor)
             if not query.attempt:
-                pieces += _build_attempt_notice(allocation, attempt)
+                pieces += _build_attempt_notice(allocation, attempt, query)
         size = 0
         for attempt, batch in self._read_attempts(allocation, query, stopped, replace(cursor)):
             cursor.switch_attempt(attempt)
@@ -246,7 +246,9 @@ class AllocationLogs:
         if allocation.type == AllocationType.TASK:
             query = replace(query, whole=True)
         wanted, done = position.attempt or query.attempt or self._choose_default_attempt(allocation), 0
-        if not (position.attempt or query.attempt) and (notices := _build_attempt_notice(allocation, wanted)):
+        if not (position.attempt or query.attempt) and (
+            notices := _build_attempt_notice(allocation, wanted, query)
+        ):
             yield wanted, notices
         if following:
             yield from _follow_build(allocation, query, position, stopped)
@@ -333,11 +335,15 @@ def _has_build_log(allocation: Allocation) -> bool:
     return allocation.is_building_image or has_stored_output(allocation, 1)
 
 
-def _build_attempt_notice(allocation: Allocation, attempt: int) -> list[LogPiece]:
+def _build_attempt_notice(allocation: Allocation, attempt: int, query: LogQuery) -> list[LogPiece]:
     """Return a notice when the log is not that of the newest attempt."""
     if attempt >= allocation.attempt or not allocation.current:
         return []
-    text = f"this is the log of attempt {attempt}: attempt {allocation.attempt} has written nothing yet"
+    text = f"this is the log of attempt {attempt}"
+    if allocation.status in states.ALLOCATION_TERMINAL:
+        text += f": attempt {allocation.attempt} wrote nothing"
+    elif not query.follow:  # a follower keeps the notice on its screen while the newest attempt writes
+        text += f": attempt {allocation.attempt} has written nothing yet"
     return [build_log_notice(text)]
 
 
