@@ -29,6 +29,9 @@ PAUSE: Final = "pause"
 # The work that reads the results of a running job for a snapshot. Only the node itself requests it.
 SCAN: Final = "scan"
 READING: Final = frozenset({"look", "read", "pack"})
+# Open pages repeat this work every few seconds, so the audit log has it once an hour.
+LISTING: Final = frozenset({"look", "find"})
+POLLED: Final = frozenset({*LISTING, "read"})
 CHANGING: Final = frozenset({"unpack", "delete", "folder", "upload", *FOR_SSH})
 ACTION_LABELS: Final = {
     "unpack": "upload to",

@@ -169,12 +169,13 @@ def run_and_audit_handler(
     """Parse, run and record one allowed invocation. Raise Refusal when the request or the handler fails."""
     outcome = AuditEntry.Outcome.ALLOWED
     reason = ""
-    replayed = False
+    replayed = is_audited_later = False
     changes: list[dict[str, Any]] = []
     started_at = time.perf_counter()
     try:
         with record_changes(behavior.changes) as recorder:
             request = parse_request(behavior.request, payload, behavior.path)
+            is_audited_later = bool(behavior.is_audited_later and behavior.is_audited_later(request))
             handle = partial(_run_handler, behavior, call, request)
             if behavior.changes and call.idempotency_key:
                 response, replayed = KeyedInvocation(behavior, call, call.idempotency_key).run_once(
@@ -216,7 +217,7 @@ def run_and_audit_handler(
                 "%s %s", behavior.path, outcome, extra={"behavior": behavior.path, "source": call.source}
             )
         # Audit after `watch_impact` has exited, so that its rollback cannot discard the entry.
-        if (behavior.changes and not replayed) or outcome != AuditEntry.Outcome.ALLOWED:
+        if (behavior.changes and not (replayed or is_audited_later)) or outcome != AuditEntry.Outcome.ALLOWED:
             audit_invocation(
                 call.invoker.did,
                 behavior.path,

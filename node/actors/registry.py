@@ -71,7 +71,8 @@ class Behavior:
     level at which somebody with whom a deployment is shared may call it; without one it is for the owner.
     `repeatable`: a second run does no harm, so a request with an Idempotency-Key runs again after a crash.
     `outlasts_agreement`: every site that is or was a peer may invoke it without a token, so the handler must check
-    that the request concerns that site's own work.
+    that the request concerns that site's own work. `is_audited_later`: says of a request that the work which it
+    begins writes its own entry, so the allowed invocation needs none.
 
     A path with `{id}` declares the behavior for every ensemble, with a capability for each. `template` is then this
     declared path, and `path` has the id.
@@ -88,6 +89,7 @@ class Behavior:
     share: str = ""
     repeatable: bool = False
     outlasts_agreement: bool = False
+    is_audited_later: Callable[[Any], bool] | None = None
     template: str = ""
 
     @property
@@ -151,6 +153,7 @@ def behavior(
     share: str = "",
     repeatable: bool = False,
     outlasts_agreement: bool = False,
+    is_audited_later: Callable[[Request], bool] | None = None,
 ) -> Callable[[Callable[[Call, Request], Response]], Callable[[Call, Request], Response]]:
     """Declare the decorated function as the handler of `path`."""
 
@@ -168,6 +171,7 @@ def behavior(
                 share=share,
                 repeatable=repeatable,
                 outlasts_agreement=outlasts_agreement,
+                is_audited_later=is_audited_later,
             )
         )
         return handler

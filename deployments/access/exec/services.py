@@ -26,7 +26,7 @@ from deployments.access.exec.rules import AUDIT_CHARS, describe_session_end, for
 from deployments.access.open.rules import hash_access_secret
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, ExecSession
-from deployments.rules.browsing import CHANGING, describe_file_action
+from deployments.rules.browsing import CHANGING, LISTING, POLLED, describe_file_action
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.statements.access import CommandExecuted, FilesChanged, InputAttached
@@ -201,6 +201,8 @@ def close_exec_session(
             Volume.objects.filter(pk=session.volume_id or 0, node__site="", charges={}).update(
                 measured_at=None
             )
+        if _repeats_audited_reading(session, exit_code, now):
+            return True
         duration_s = (now - (session.opened_at or session.created_at)).total_seconds()
         # Leaving is an ordinary end of a terminal, but it cuts a transfer or a piped command short.
         ordinary = exit_code is not None or (reason == "closed" and session.tty)
@@ -229,6 +231,26 @@ def close_exec_session(
         if session.allocation is not None and not session.files:
             broadcast_deployment_change(session.allocation.deployment)
     return True
+
+
+def _repeats_audited_reading(session: ExecSession, exit_code: int | None, now: datetime) -> bool:
+    """Return whether the same caller has listed these files, or read this one, with the same outcome in this hour."""
+    if session.files not in POLLED:
+        return False
+    earlier = ExecSession.objects.filter(
+        ended_at__gte=now.replace(minute=0, second=0, microsecond=0),
+        owner=session.owner_id,
+        source=session.source,
+        remote_addr=session.remote_addr,
+        allocation=session.allocation_id,
+        volume=session.volume_id,
+        files=session.files,
+        opened_at__isnull=session.opened_at is None,
+        exit_code__isnull=exit_code is None,
+    ).exclude(pk=session.pk)
+    if session.files in LISTING:
+        return earlier.exists()
+    return any(command[:1] == session.command[:1] for command in earlier.values_list("command", flat=True))
 
 
 def _format_audit_command(session: ExecSession) -> str:

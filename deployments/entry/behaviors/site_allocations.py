@@ -24,6 +24,7 @@ from deployments.remote import allocation_messages as messages
 from deployments.remote.selectors import check_commit_right
 from deployments.remote.services import bids, jobs
 from deployments.remote.services.jobs import get_job
+from deployments.rules.browsing import POLLED
 from deployments.rules.states import ALLOCATION_TERMINAL
 from node.actors.registry import Call, behavior
 
@@ -107,6 +108,7 @@ def allocation_shut_down(call: Call, request: messages.OfAllocation) -> messages
     response=ExecResponse,
     changes=True,
     audit="open a terminal in {AllocName:service} of {id:deployment}",
+    is_audited_later=lambda request: request.files in POLLED,
 )
 def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecResponse:
     """Run a command inside an allocation for its orchestrator.

@@ -9,6 +9,7 @@ import asyncio
 import threading
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -19,8 +20,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from capabilities.services import revoke_issued_token
 from deployments.access.exec.rules import SshCommand
-from deployments.access.exec.services import EXEC
-from deployments.access.worker_interfaces import OpenFailedError
+from deployments.access.exec.services import EXEC, close_exec_session, create_exec_session, open_exec_session
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.models import ApiToken
@@ -193,6 +194,33 @@ async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, ses
         assert (row.exit_code, row.reason, row.bytes_out) == (3, "", 7)
 
     await sync_to_async(rows)()
+
+
+async def test_repeated_reading_of_files_has_one_audit_entry_an_hour(people, session):
+    def count_new_entries(work: str, path: str, person: str = "bob", exit_code: int | None = 0) -> int:
+        before, owner = AuditEntry.objects.count(), people.identity(person)
+        _, ticket = create_exec_session(
+            allocation=session.allocation,
+            owner=owner,
+            command=ExecCommand(argv=(path,), files=work),
+            source="web",
+            remote_addr="",
+            now=timezone.now(),
+        )
+        close_exec_session(open_exec_session(ticket, owner), exit_code=exit_code)
+        return AuditEntry.objects.count() - before
+
+    def read_repeatedly() -> None:
+        assert [count_new_entries("look", path) for path in ("/out", "/out", "/out/1")] == [1, 0, 0]
+        assert [count_new_entries("look", "/none", exit_code=None) for _ in range(2)] == [1, 0]
+        assert [count_new_entries("read", path) for path in ("/a", "/a", "/b")] == [1, 0, 1]
+        assert count_new_entries("read", "/a", "alice") == 1
+        assert [count_new_entries(work, "/a") for work in ("pack", "pack", "delete", "delete")] == [1] * 4
+        ExecSession.objects.update(ended_at=timezone.now() - timedelta(hours=1))
+        assert count_new_entries("read", "/a") == 1
+
+    with mock.patch.object(timezone, "now", return_value=timezone.now()):  # within one hour of the clock
+        await sync_to_async(read_repeatedly)()
 
 
 @pytest.mark.parametrize("before", [[], ["sh", "-c", 'cd -- "$0" && exec "$@"', "/work"]])
