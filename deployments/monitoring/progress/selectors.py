@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypedDict
 
+from django.utils import timezone
+
 from capabilities.models import Identity
 from capabilities.services import authorize
 from deployments.models import Allocation, Deployment
@@ -68,7 +70,12 @@ def load_job_progress(identity: Identity, deployments: Iterable[Deployment]) -> 
     rows = Allocation.objects.filter(deployment__in=list(candidates), current=True).order_by()
     tasks = list(
         rows.values_list(
-            "deployment_id", "progress_bar", "status", "node__lost_at", "deployment__waits_for_machine"
+            "deployment_id",
+            "progress_bar",
+            "status",
+            "ended_at",
+            "node__lost_at",
+            "deployment__waits_for_machine",
         )
     )
     task_counts = Counter(deployment_id for deployment_id, *_ in tasks)
@@ -76,9 +83,10 @@ def load_job_progress(identity: Identity, deployments: Iterable[Deployment]) -> 
         deployment_id: JobProgress(
             bar, is_running=status == Allocation.Status.RUNNING and not (lost_at or waits)
         )
-        for deployment_id, document, status, lost_at, waits in tasks
+        for deployment_id, document, status, ended_at, lost_at, waits in tasks
         if task_counts[deployment_id] == 1
         and (bar := load_progress_bar(document))
+        and not bar.is_outdated(ended_at or timezone.now())
         and not describe_access_denial(identity, candidates[deployment_id], LOGS)
     }
     return progress if progress and authorize(identity, LOGS).allowed else {}

@@ -1,4 +1,4 @@
-"""What real programs wrote to a pipe: tqdm 4.70 and Lightning 2.6."""
+"""What real programs wrote to a pipe: tqdm 4.70, Keras 3, and Lightning 2.6 without and with rich."""
 
 from pathlib import Path
 

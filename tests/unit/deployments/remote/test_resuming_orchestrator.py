@@ -456,6 +456,23 @@ def test_reported_progress_bar_stays_without_its_rate_while_the_job_is_evicted(h
     assert load_job_progress(here.root, [deployment])[deployment.pk].words == "4 of 10"
 
 
+@pytest.mark.parametrize(
+    ("figures", "age_s", "is_shown"),
+    [
+        ({"done": 9, "total": 9}, 5, True),
+        ({"done": 9, "total": 9}, 60, False),
+        ({"done": 9, "unit": "B"}, 60, False),
+        ({"done": 8, "total": 9}, 60, True),
+    ],
+)
+def test_full_bar_is_the_progress_only_for_a_moment(here, there, figures, age_s, is_shown):
+    deployment, at = run_job(here, there), timezone.now() - timedelta(seconds=age_s)
+    report(there, deployment, execution_id="first", progress_bar={"at": at.isoformat(), **figures})
+    assert bool(load_job_progress(here.root, [deployment])) == is_shown
+    deployment.allocations.update(status="completed", ended_at=at + timedelta(seconds=1))
+    assert load_job_progress(here.root, [deployment])
+
+
 def test_owner_without_the_capability_to_read_logs_sees_no_progress(here, there):
     deployment = run_job(here, there)
     report(there, deployment, execution_id="first", progress_bar={"at": "2026-01-01T00:00:00Z", "done": 4})

@@ -51,6 +51,48 @@ def test_recorded_lightning_has_a_bar_in_each_state() -> None:
     assert "val_loss=" in last.postfix
 
 
+def test_recorded_lightning_with_rich_has_the_bars_of_training_and_validation() -> None:
+    output = read_recorded_output("lightning_rich")
+    bars = [find_newest_bar([(0, 1, output[:end])], NOW) for end in range(0, len(output), 100)]
+    assert {(bar.description, bar.total) for bar in bars if bar} >= {("Epoch 0/1", 3), ("Epoch 1/1", 3)}
+    last = find_bar(output)
+    assert (last.description, last.done, last.percent) == ("Epoch 1/1", 3, 100)
+    assert "val_loss: " in last.postfix
+
+
+def test_recorded_keras_has_its_epoch_and_its_metrics() -> None:
+    output = read_recorded_output("keras")
+    assert all(find_bar(b"\r" + state) for state in output.split(b"\r")[1:])
+    last = find_bar(output)
+    assert (last.description, last.done, last.percent) == ("Epoch 2/2", 4, 100)
+    assert last.postfix.startswith("loss: ")
+
+
+@pytest.mark.parametrize(
+    ("line", "words", "postfix"),
+    [
+        (
+            " 412/1000 ━━━━━ 3:10 250ms/step - a: 1 - b: 2  ",
+            "412 of 1,000 step · 4 step/s · 3 min left",
+            "a: 1, b: 2",
+        ),
+        ("      7/Unknown 14s 2s/step - loss: 0.5", "7 step · 2 s/step", "loss: 0.5"),
+        ("50/50 - 1s - 20ms/step - loss: 0.5", "50 of 50 step · 50 step/s", "loss: 0.5"),
+        (" 5/50 [==>.....] - ETA: 9s - loss: 0.5", "5 of 50 step · 9 s left", "loss: 0.5"),
+        ("50/50 [======] - 1s 20ms/step - loss: 0.5", "50 of 50 step · 50 step/s", "loss: 0.5"),
+        (
+            "Epoch 0/9  ━╸━━━ 4/9000 0:00:40 • 1 day, 1:00:00 0.10it/s v_num: 0",
+            "4 of 9,000 · 10 s/it · 1 d 1 h left",
+            "v_num: 0",
+        ),
+        ("Epoch 0/9  ━━━━━ 4/-- 0:00:02 • -:--:-- 2.00it/s", "4 it · 2 it/s", ""),
+    ],
+)
+def test_styles_of_keras_and_rich_are_described(line: str, words: str, postfix: str) -> None:
+    bar = find_bar(f"\r{line}".encode())
+    assert (describe_progress(bar, is_running=True), bar.postfix) == (words, postfix)
+
+
 def test_half_written_state_gives_the_state_before_it() -> None:
     output = b"\r 10%|# | 1/10 [00:01<00:09,  1.00it/s]\r 20%|## | 2/10 [00:02<00:0"
     assert find_bar(output).done == 1
@@ -72,7 +114,8 @@ def test_newer_bar_wins_although_the_other_stream_wrote_last() -> None:
 
 
 @pytest.mark.parametrize(
-    "line", ["epoch 3/10 loss 0.5", "GET /a [12:30]", "3 files [12:30, ok]", "50% [1/2]"]
+    "line",
+    ["epoch 3/10 loss 0.5", "GET /a [12:30]", "3 files [12:30, ok]", "50% [1/2]", "3/10 12:30", "3/10 - 5s"],
 )
 def test_ordinary_line_is_no_bar(line: str) -> None:
     assert parse_progress_bar(line, NOW) is None
@@ -120,7 +163,7 @@ def test_figures_given_to_tqdm_are_read_back(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_damaged_output_never_raises(seed: int) -> None:
     chance = random.Random(seed)
-    states = read_recorded_output("tqdm_styles").split(b"\r")
+    states = b"".join(map(read_recorded_output, ("tqdm_styles", "keras", "lightning_rich"))).split(b"\r")
     for _ in range(500):
         state = bytearray(chance.choice(states))
         for _ in range(3):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -50,6 +51,17 @@ def _adopt_program(program: Path, shared: Path) -> None:
 def _write_program(name: str, content: bytes) -> None:
     (PYTHON.parent / name).write_bytes(content)
     (PYTHON.parent / name).chmod(0o755)
+
+
+def choose_progress_variables(packages: Collection[str]) -> dict[str, str]:
+    """Return the variables with which Lightning draws its bar in a log.
+
+    It prefers rich, which draws nothing without a terminal, and wraps the bar at 80 columns. Other programs may print
+    data with rich, so they do not get its escape sequences.
+    """
+    if "rich" in packages and ("lightning" in packages or "pytorch-lightning" in packages):
+        return {"TTY_COMPATIBLE": "1", "COLUMNS": "160"}
+    return {}
 
 
 def create_bytecode_folder(cache: Path, shared: Path) -> Path:

@@ -91,6 +91,7 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
         print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
     bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))
+    os.environ.update({**job_environment.choose_progress_variables(versions), **os.environ})
     if not shutil.which(command[0]):
         raise InstallError(f"{command[0]} is no executable file of the project, its packages or the image")
 
