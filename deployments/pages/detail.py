@@ -32,6 +32,7 @@ from deployments.pages.change.progress import (
     find_move_progress,
     find_update_progress,
 )
+from deployments.pages.rules.job_timeline import describe_job_events
 from deployments.pages.rules.progress import LaunchStep, TimelineLine, build_launch_steps, build_timeline
 from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.pages.sites import (
@@ -183,15 +184,25 @@ class DeploymentPage:
     @cached_property
     def timeline(self) -> list[TimelineLine]:
         """The lines of the events of the kind that was asked for."""
-        events = (
-            [event for event in self.events if event.kind == self.kind] if self.kind else self.distinct_events
-        )
-        return build_timeline(self.deployment.created_at, events)
+        sentences = {
+            event: text for event, text in self.event_sentences.items() if self.kind in ("", event.kind)
+        }
+        if self.kind and not self.is_single_job:
+            sentences = {event: event.text for event in self.events if event.kind == self.kind}
+        return build_timeline(self.deployment.created_at, sentences.items())
 
     @property
-    def distinct_events(self) -> list[DeploymentEvent]:
-        """The events without those that repeat another."""
-        return drop_repeated_events(self.events, has_one_allocation=self.allocations_total == 1)
+    def is_single_job(self) -> bool:
+        """Whether it is a job with one container."""
+        return self.deployment.only_tasks and self.allocations_total <= 1
+
+    @cached_property
+    def event_sentences(self) -> dict[DeploymentEvent, str]:
+        """The events without those that repeat another, each with its sentence."""
+        if self.is_single_job:
+            return describe_job_events(self.events)
+        events = drop_repeated_events(self.events, has_one_allocation=self.allocations_total == 1)
+        return {event: event.text for event in events}
 
     @property
     def only_instance_failed(self) -> bool:
@@ -212,7 +223,7 @@ class DeploymentPage:
     @property
     def kinds(self) -> list[str]:
         """The kinds of its events."""
-        return sorted({event.kind for event in self.events})
+        return sorted({event.kind for event in (self.event_sentences if self.is_single_job else self.events)})
 
     @property
     def notices(self) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
@@ -112,9 +112,10 @@ def build_launch_steps(
 
 @dataclass(frozen=True, slots=True)
 class TimelineLine:
-    """One line of the timeline: an event, the time since the submission, and a colour."""
+    """One line of the timeline: an event, its sentence, the time since the submission, and a colour."""
 
     event: TimelineEvent
+    text: str
     offset: str
     colour: str
 
@@ -122,15 +123,15 @@ class TimelineLine:
 _COLOURS: dict[str, str] = {states.FAILED: "red", states.RUNNING: "green", states.COMPLETED: "green"}
 
 
-def build_timeline(created: datetime, events: Sequence[TimelineEvent]) -> list[TimelineLine]:
+def build_timeline(created: datetime, sentences: Iterable[tuple[TimelineEvent, str]]) -> list[TimelineLine]:
     """Return the lines of the timeline, oldest first."""
     lines = []
-    for event in events:
+    for event, text in sentences:
         after = max(0.0, (event.at - created).total_seconds())
         target = str(event.data.get("to", ""))
         bad = event.data.get("status") == "failed" or "fail" in event.kind
         colour = _COLOURS.get(target) or ("red" if bad else "blue")
         if event.data.get("status") in {"running", "completed"}:
             colour = "green"
-        lines.append(TimelineLine(event, f"+{after:.1f} s" if after < 100 else "", colour))
+        lines.append(TimelineLine(event, text, f"+{after:.1f} s" if after < 100 else "", colour))
     return lines

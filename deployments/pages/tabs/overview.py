@@ -161,7 +161,7 @@ def list_recent_activity(page: DeploymentPage) -> list[ActivityLine]:
     """Return the latest events that matter to a person, the newest first."""
     relevant = [
         event
-        for event in reversed(page.distinct_events)
+        for event in reversed(page.event_sentences)
         if event.kind not in INNER and not ("from" in event.data and event.data.get("to") in LAUNCH)
     ]
     deduplicated = [next(same) for _, same in groupby(relevant, key=lambda event: event.statement)]
@@ -176,7 +176,7 @@ def _choose_text(event: DeploymentEvent, page: DeploymentPage) -> str:
     failure = page.deployment.reason_statement if page.deployment.status == states.FAILED else None
     if failure and list_stated_facts(event.statement) == list_stated_facts(failure):
         return "ended with the error above"
-    return event.text
+    return page.event_sentences[event]
 
 
 def _choose_icon_and_colour(event: DeploymentEvent) -> tuple[str, str]:

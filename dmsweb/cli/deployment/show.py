@@ -19,6 +19,7 @@ from dmsweb.cli.deployment.job_resources import print_job_code, print_job_result
 from dmsweb.cli.deployment.metrics import print_metrics
 from dmsweb.cli.deployment.periods import fetch_periods, print_periods
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
+from dmsweb.cli.deployment.timeline import print_timeline
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
@@ -41,10 +42,10 @@ if TYPE_CHECKING:
         use: NotRequired[answers.JobUse]
 
 
-def format_deployment_heading(deployment: answers.DeploymentDetail) -> str:
+def format_deployment_heading(deployment: answers.DeploymentDetail, *, shortens_id: bool = False) -> str:
     """Return the name, the state and the reason of a deployment, with its id below them."""
     heading = f"{deployment['name']}  {format_deployment_state(deployment)}  {deployment['reason']}"
-    return f"{heading}\n{deployment['id']}"
+    return f"{heading}\n{deployment['id'][:8] if shortens_id else deployment['id']}"
 
 
 def _format_instance_state(instance: answers.Allocation, deployment: answers.DeploymentDetail) -> str:
@@ -130,13 +131,12 @@ def format_service_urls(session: Session, rows: Iterable[answers.Allocation]) ->
     ]
 
 
-def print_parts_table(out: Output, parts: list[answers.Share]) -> None:
+def print_parts_table(out: Output, parts: list[answers.Share], *, is_single_job: bool) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
         [
             part["site_name"],
-            format_group_names(part["nodes"]),
-            str(part["epoch"]),
+            *(() if is_single_job else (format_group_names(part["nodes"]), str(part["epoch"]))),
             get_state_label(part["state"]),
             format_timestamp(part["heard_at"]),
             part["trouble"] or str(part["problem"].get("detail", "")),
@@ -144,7 +144,8 @@ def print_parts_table(out: Output, parts: list[answers.Share]) -> None:
         for part in parts
     ]
     if rows:
-        out.print_table(build_table(["site", "runs", "round", "state", "last heard from", ""], rows))
+        details = () if is_single_job else ("runs", "round")
+        out.print_table(build_table(["site", *details, "state", "last heard from", ""], rows))
 
 
 @cli_command(
@@ -159,9 +160,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     )
     _add_job_resources(session, document)
     periods = fetch_periods(session, document)
+    is_single_job = document["only_tasks"] and len({row["name"] for row in document["allocations"]}) <= 1
 
     def render(out: Output) -> None:
-        out.print_line(format_deployment_heading(document))
+        out.print_line(format_deployment_heading(document, shortens_id=is_single_job))
         if command := document.get("command"):
             out.print_line(f"command: {command}")
         if (update := document.get("update")) and update["previous"] != update["version"]:
@@ -230,19 +232,8 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         print_job_use(out, document.get("use"))
         print_metrics(out, document.get("metrics"))
         print_periods(out, periods)
-        print_parts_table(out, document["shares"])
-        out.print_table(
-            build_table(
-                ["when", "event"],
-                [
-                    [
-                        format_timestamp(event["at"]),
-                        event["text"],
-                    ]
-                    for event in document["events"]
-                ],
-            )
-        )
+        print_parts_table(out, document["shares"], is_single_job=is_single_job)
+        print_timeline(out, document["events"], is_single_job=is_single_job)
 
     session.show({**document, "periods": periods} if periods else document, render)
 
