@@ -69,7 +69,9 @@ class NewDeploymentRequest(Message):
     """An ensemble, as YAML text or as a parsed document, and how to deploy it."""
 
     ensemble: str | dict[str, Any] = Field(
-        alias="Ensemble", description="The ensemble or compose file: YAML or JSON text, or an object."
+        alias="Ensemble",
+        description="The ensemble or compose file: YAML or JSON text, or an object.",
+        examples=[{"services": {"hello": {"image": "dms.local/base:1", "command": "echo hello"}}}],
     )
     deadline_s: float | None = Field(
         None,

@@ -351,6 +351,7 @@ SPECTACULAR_SETTINGS = {
     "REDOC_DIST": "SIDECAR",
     "POSTPROCESSING_HOOKS": [
         "dmsweb.api.schema.add_behaviors",
+        "dmsweb.api.schema.add_examples",
         "dmsweb.api.answers.shapes.add_results",
         "dmsweb.api.answers.shapes.add_shapes",
         "dmsweb.api.schema.make_titles_unique",

@@ -183,6 +183,21 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     return result
 
 
+def add_examples(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
+    """Give a request the examples of its required fields. The viewer would invent values, which the site refuses."""
+    for operations in result["paths"].values():
+        for operation in operations.values():
+            if body := operation.get("requestBody", {}).get("content", {}).get(JSON):
+                name = body["schema"].get("$ref", "").removeprefix(SCHEMAS)
+                schema = result["components"]["schemas"].get(name, body["schema"])
+                examples = {
+                    field: schema["properties"][field].get("examples") for field in schema.get("required", ())
+                }
+                if examples and all(examples.values()):
+                    body["example"] = {field: values[0] for field, values in examples.items()}
+    return result
+
+
 def _build_operation(entry: Behavior, request: Any, response: Any) -> dict[str, Any]:
     parameters: list[object] = [ENSEMBLE_ID] if "{id}" in entry.path else []
     if entry.changes:

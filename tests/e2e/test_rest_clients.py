@@ -49,6 +49,20 @@ def test_curl_trains_on_an_own_machine(site: Site, tmp_path: Path) -> None:
     train_as_in_the_manual(site, site.read("/machines/")["items"][0]["name"], tmp_path)
 
 
+def test_first_example_of_the_manual_runs(site: Site) -> None:
+    require("jq")
+    introduction = (ROOT / "docs/reference/rest-api.md").read_text().partition("\n## ")[0]
+    script = "\n".join(re.findall(r"^    (.+)", introduction, re.MULTILINE))
+    script = script.replace("http://127.0.0.1:8765", site.url.rstrip("/")).replace(
+        "curl", "curl --fail-with-body"
+    )
+    variables = os.environ | {"TOKEN": site.token, "no_proxy": "*"}
+    command = ["timeout", "240", "bash", "-euo", "pipefail", "-c", script]
+    done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    wait_for(lambda: not site.read("/deployments/?name=hello")["items"], timeout_s=60)
+
+
 def test_curl_trains_on_a_lent_machine(tmp_path: Path) -> None:
     with create_testbed("--nodes", "2") as bed:
         guest, lender = bed.sites

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from capabilities.rules.statements import Statement
 from deployments.pages.rules.repetitions import Event, drop_repeated_events
-from deployments.statements import attempts, placement, requests, status
+from deployments.statements import attempts, pauses, placement, requests, status
 from deployments.statements.lists import format_names
 from deployments.statements.results import ResultsStored
 from deployments.statements.service_notices import ServiceNotice
@@ -55,6 +55,8 @@ def describe_job_event(event: Statement) -> str:
             return f"{JOB} finished"
         case attempts.AttemptFailed():
             return str(dataclasses.replace(event, service=JOB, is_remote=False))
+        case pauses.DeploymentPaused():
+            return f"{JOB} is paused"
         case requests.StopRequested(person=person):
             return f"{person} asked to stop it"
         case ResultsStored(size_bytes=size_bytes, left_out=left_out):

@@ -21,11 +21,16 @@ class ReceivedEvent:
 
 def print_timeline(out: Output, events: list[answers.Event], *, is_single_job: bool) -> None:
     """Print the events. Those of a job with one container are in the words of its page."""
-    lines = _describe_job(events) if is_single_job else [(event["at"], event["text"]) for event in events]
+    lines = (
+        describe_received_job_events(events)
+        if is_single_job
+        else [(event["at"], event["text"]) for event in events]
+    )
     out.print_table(build_table(["when", "event"], [[format_timestamp(at), text] for at, text in lines]))
 
 
-def _describe_job(events: list[answers.Event]) -> list[tuple[str, str]]:
+def describe_received_job_events(events: list[answers.Event]) -> list[tuple[str, str]]:
+    """Return the time and the sentence of each event of a job that says something new."""
     register_statements("deployments.statements")
     received = (
         ReceivedEvent(

@@ -131,6 +131,14 @@ def socket(path: str) -> Socket:
     return Socket(application, path, [(b"host", b"localhost"), (b"origin", b"http://localhost")])
 
 
+async def test_ticket_for_reading_files_leaves_the_audit_entry_to_its_session(people, source):
+    who, row = await sync_to_async(create_guest_allocation)(people)
+    for work in ("look", "read", "delete"):
+        await sync_to_async(ask_allocation)(who, row, "exec", Command=["/out"], Files=work)
+    entry = await AuditEntry.objects.aget(path__endswith="/exec")
+    assert entry.request["Files"] == "delete"
+
+
 async def test_exec_ticket_of_a_site_works_once_and_only_while_its_right_lasts(people, source, numbers):
     numbers(exec_recheck_s=0.05)
     who, row = await sync_to_async(create_guest_allocation)(people)

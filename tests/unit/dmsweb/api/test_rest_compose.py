@@ -12,6 +12,7 @@ from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.pages.api_reference import StoredDocument
 from tests.support.storage.file_store import read_files
 from tests.support.web.people import People
 from tests.support.web.rest import JOB, TASK, ApiClient, create_lent_node
@@ -55,6 +56,20 @@ def test_compose_file_can_refer_to_files_of_its_upload(people: People, tmp_path:
     assert (
         "bundle" in ApiClient(people.bob)("post", "deployments/", ensemble=TASK, upload=upload).json()["hint"]
     )
+
+
+def test_examples_of_the_api_reference_are_accepted(people: People) -> None:
+    examples = {
+        path.removeprefix("/api/v1/"): body["example"]
+        for path, operations in StoredDocument().get_schema()["paths"].items()
+        for body in operations.get("post", {}).get("requestBody", {}).get("content", {}).values()
+        if "example" in body
+    }
+    assert examples.keys() >= {"deployments/", "dms/node/deployment/new"}
+    for path, example in examples.items():
+        response = ApiClient(people.bob)("post", path, **example)
+        assert response.status_code in (200, 201), (path, response.json())
+        Deployment.objects.update(name="earlier")
 
 
 @pytest.mark.parametrize("with_upload", [False, True])

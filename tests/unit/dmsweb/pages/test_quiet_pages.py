@@ -11,14 +11,18 @@ from django.utils import timezone
 from capabilities.rules.statements import PlainText
 from deployments.models import Deployment
 from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
+from deployments.pages.rules.job_timeline import describe_job_event
 from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.spec.translate import compose_fields
 from deployments.spec.translate.compose import translate_compose
+from deployments.statements.attempts import ServicePending, ServiceStarted
 from deployments.statements.failures import ServiceFailed, build_end_cause
+from deployments.statements.pauses import DeploymentPaused
 from deployments.statements.requests import DeploymentStartRequested
 from deployments.statements.status import Stopping
+from dmsweb.cli.deployment.timeline import describe_received_job_events
 from node.outside import OUTSIDE
 from tests.support.require import ROOT
 from tests.support.web.deployments import end_deployment, start_deployment
@@ -44,8 +48,40 @@ def test_a_failure_has_one_badge_one_sentence_and_one_event(people, cause):
     assert overview.lower().count("failed") == 2, overview
     assert "everything has started" not in overview
     page = people.client("bob").get(f"/deployments/{deployment.pk}/details/").context["page"]
-    assert sum("failed" in line.event.text for line in page.timeline) == 1
+    assert sum("failed" in line.text for line in page.timeline) == 1
     assert sum("failed" in event.text for event in people.client("bob").get("/").context["events"]) == 1
+
+
+def test_timeline_of_a_job_is_in_plain_words_on_its_page_and_in_show(people):
+    deployment = start_deployment(people, "task")
+    end_deployment(deployment, "exit_code", 3)
+    client, machine = people.client("bob"), people.node.name
+    sentences = [
+        "submitted by bob",
+        f"preparing to start on {machine}",
+        f"the job started on {machine}",
+        "the job failed with exit code 3",
+    ]
+    page = client.get(f"/deployments/{deployment.pk}/details/").context["page"]
+    assert [line.text for line in page.timeline] == sentences
+    events = client.get(f"/api/v1/deployments/{deployment.pk}/events/").json()["items"]
+    assert {"web started", "everything has started"} <= {event["text"] for event in events}
+    assert [text for _, text in describe_received_job_events(events)] == sentences
+
+
+@pytest.mark.parametrize(
+    ("event", "sentence"),
+    [
+        (ServicePending("main", "site2"), ""),
+        (ServicePending("main", "site2", "image 62 %"), "on site2: image 62 %"),
+        (Stopping(ServiceFailed("main", build_end_cause(""))), "stopping: the job failed"),
+        (DeploymentPaused(("main",), ("main",)), "the job is paused"),
+        (ServiceStarted("main", "main"), "the job started on main"),
+        (PlainText("here.main started"), "here.main started"),
+    ],
+)
+def test_events_of_a_job_do_not_name_its_service(event, sentence):
+    assert describe_job_event(event) == sentence
 
 
 def test_recurring_events_are_listed_again():

@@ -16,6 +16,7 @@ from tests.support.examples import count_examples
 from tests.support.folders import write_files
 from tests.support.require import ROOT
 from workers.executors.docker.python.installer.gpu_builds import choose_torch_variables, describe_unused_gpu
+from workers.executors.docker.python.installer.job_environment import choose_progress_variables
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import Order, Report, Step
 from workers.executors.docker.python.installer.resolution import Resolution, parse_requirements
@@ -70,6 +71,11 @@ def test_pytorch_gets_another_build_only_if_the_usual_one_does_not_fit(order, ve
 def test_job_is_told_if_its_pytorch_cannot_use_the_card(order, build, cause, tmp_path):
     write_files(tmp_path, {"torch/version.py": f"__version__ = '2.9'\n{build}\n"})
     assert re.search(cause, describe_unused_gpu(order, {"torch": "2.9"}, tmp_path))
+
+
+def test_rich_is_made_to_draw_in_a_log_only_for_lightning():
+    assert choose_progress_variables({"lightning", "rich"})["TTY_COMPATIBLE"] == "1"
+    assert choose_progress_variables({"typer", "rich"}) == choose_progress_variables({"lightning"}) == {}
 
 
 def test_job_is_told_if_jax_lacks_its_gpu_libraries(tmp_path):
