@@ -245,7 +245,7 @@ def _repeats_audited_reading(session: ExecSession, exit_code: int | None, now: d
         allocation=session.allocation_id,
         volume=session.volume_id,
         files=session.files,
-        opened_at__isnull=session.opened_at is None,
+        opened_at__isnull=False,
         exit_code__isnull=exit_code is None,
     ).exclude(pk=session.pk)
     if session.files in LISTING:

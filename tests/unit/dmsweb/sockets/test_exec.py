@@ -199,7 +199,7 @@ async def test_input_and_output_are_relayed_and_the_exit_is_recorded(people, ses
 async def test_repeated_reading_of_files_has_one_audit_entry_an_hour(people, session):
     def count_new_entries(work: str, path: str, person: str = "bob", exit_code: int | None = 0) -> int:
         before, owner = AuditEntry.objects.count(), people.identity(person)
-        _, ticket = create_exec_session(
+        row, ticket = create_exec_session(
             allocation=session.allocation,
             owner=owner,
             command=ExecCommand(argv=(path,), files=work),
@@ -207,7 +207,8 @@ async def test_repeated_reading_of_files_has_one_audit_entry_an_hour(people, ses
             remote_addr="",
             now=timezone.now(),
         )
-        close_exec_session(open_exec_session(ticket, owner), exit_code=exit_code)
+        open_exec_session(ticket, owner)
+        close_exec_session(row, exit_code=exit_code)
         return AuditEntry.objects.count() - before
 
     def read_repeatedly() -> None:
