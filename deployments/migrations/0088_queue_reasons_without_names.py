@@ -16,7 +16,7 @@ COLUMNS = {
     "deployments.Allocation": ("desired_reason", "desired_reason_fields", "detail"),
     "deployments.Array": REASON,
     "deployments.ArrayTask": REASON,
-    "deployments.Bid": ("reasons",),
+    "deployments.Bid": ("bid", "reasons", "why"),
     "deployments.Deployment": (*REASON, "reasons", "failure", "failure_fields"),
     "deployments.DeploymentEvent": ("text", "fields", "data"),
     "deployments.HookCall": REASON,

@@ -193,6 +193,11 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "something removed it from the machine; deploy it again",
     ),
 }
+# For a service whose limit is above its reservation. A larger reservation would not raise that limit.
+RAM_LIMIT_HINT: Final = (
+    "give {name} more memory (resources.ram.limit, or mem_limit), or make the program use less; "
+    f"then continue with {DMS} apply"
+)
 DEFAULT_EXPLANATION = ("a service that runs without failure", LOG_HINT)
 # The machine caused these ends, not the workload: its engine restarted, the node was cut off from its site, or it
 # needed the space of a cache.
@@ -244,6 +249,14 @@ def build_failure_reason(
     hint = hint.format(**names, start=format_start_command(deployment, series))
     if subject == SINGLE_TASK and resources and cause in (Cause.OOM_KILLED, Cause.DISK_LIMIT):
         hint = _build_size_hint(cause, resources, deployment, series)
+    elif (
+        cause == Cause.OOM_KILLED
+        and resources
+        and isinstance(resources.details.get("ram", {}).get(LIMIT), int)
+    ):
+        hint = RAM_LIMIT_HINT.format(**names)
+    if cause == Cause.OOM_KILLED and detail:
+        resources = None  # the machine names the limit that it has set, which its offer may have lowered
     return fill_reason_fields(
         {
             "subject": subject,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason
@@ -94,6 +96,19 @@ def test_every_cause_has_its_hint(cause: str) -> None:
     assert tuple(made) == REASON_FIELDS
     assert all(made[member] for member in REASON_FIELDS if member not in ("path", "passing"))
     assert "{" not in made["hint"]
+
+
+def test_kill_for_memory_names_only_the_limit_that_has_ended_it() -> None:
+    reason = build_failure_reason(
+        subject="here.one",
+        peer="box",
+        deployment="d",
+        cause="oom_killed",
+        detail="killed for memory: the limit is 4 GiB",
+        resources=ResourceSpec(ram_bytes=1 << 30, details={"ram": {"limit": 8 << 30}}),
+    )
+    assert re.findall(r"\d+ GiB", str(reason)) == ["4 GiB"]
+    assert "resources.ram.limit" in reason["hint"] and "resources.ram.size" not in reason["hint"]
 
 
 def test_limit_failure_states_the_size_of_the_limit() -> None:

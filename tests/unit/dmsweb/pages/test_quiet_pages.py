@@ -60,7 +60,7 @@ def test_timeline_of_a_job_is_in_plain_words_on_its_page_and_in_show(people):
         "submitted by bob",
         f"preparing to start on {machine}",
         f"the job started on {machine}",
-        "the job failed with exit code 3",
+        "the job failed with exit code: as reported",
     ]
     page = client.get(f"/deployments/{deployment.pk}/details/").context["page"]
     assert [line.text for line in page.timeline] == sentences
