@@ -194,7 +194,7 @@ def test_migration_removes_names_from_stored_reasons(node, owner, monkeypatch) -
     second = queue_behind_secret_work(node, owner)
     assert list_stored_rows_with("secret") >= {"Deployment", "DeploymentEvent"}
 
-    migration = import_module("deployments.migrations.0088_queue_reasons_without_names")
+    migration = import_module("deployments.migrations.0091_queue_reasons_without_names")
     migration.remove_names(apps, SimpleNamespace(connection=connection))
 
     assert list_stored_rows_with("secret") == set()

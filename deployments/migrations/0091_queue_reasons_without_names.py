@@ -48,6 +48,6 @@ def remove_names(apps: Any, schema_editor: Any) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deployments", "0087_tombstone_private_images"), ("node", "0043_plain_names")]
+    dependencies = [("deployments", "0090_version_compose_file"), ("node", "0043_plain_names")]
 
     operations = [migrations.RunPython(remove_names, migrations.RunPython.noop)]
