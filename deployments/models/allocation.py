@@ -17,7 +17,13 @@ from capabilities.rules.statements import JsonValue, Statement
 from capabilities.statement_columns import build_reason_columns, load_reason
 from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.rules import states
-from deployments.rules.failures import STOPPED_BY_OTHERS, Cause, describe_cause
+from deployments.rules.failures import (
+    STOPPED_BY_OTHERS,
+    UNCONFIRMED_CAUSES,
+    WRITTEN_OFF,
+    Cause,
+    describe_cause,
+)
 from deployments.rules.ports import PortBinding
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
@@ -711,6 +717,11 @@ class Allocation(Recorded):
     def end_known_at(self) -> datetime | None:
         """When this site learned that the instance has ended; see `END_KNOWN_AT`."""
         return self.end_reported_at or self.ended_at
+
+    @property
+    def is_end_assumed(self) -> bool:
+        """Whether `ended_at` is only when this site gave the instance up, without word of its machine."""
+        return self.reason in {*WRITTEN_OFF, *UNCONFIRMED_CAUSES}
 
     @property
     def restarting(self) -> bool:

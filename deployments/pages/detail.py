@@ -51,6 +51,7 @@ from deployments.placement.price.services import sum_hourly_price
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.rules.failures import STOPPED_BY_OTHERS
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
@@ -252,7 +253,8 @@ class DeploymentPage:
     @cached_property
     def has_failures(self) -> bool:
         """Whether an allocation has failed, or keeps ending before it is up."""
-        return self.deployment.allocations.filter(Q(status="failed") | Q(early_ends__gt=0)).exists()
+        has_failed = Q(status="failed") & ~Q(reason__in=STOPPED_BY_OTHERS)
+        return self.deployment.allocations.filter(has_failed | Q(early_ends__gt=0)).exists()
 
     @cached_property
     def bids(self) -> BidRoundPage:

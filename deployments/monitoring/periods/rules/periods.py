@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import StrEnum
 from operator import attrgetter
 from typing import Final
@@ -117,7 +117,15 @@ def build_periods(
     runs: Iterable[Period], changes: Iterable[ReasonChange], since: datetime, until: datetime
 ) -> JobPeriods:
     """Return the runs from `since` to `until`, and the time between them divided by the reasons to wait."""
-    ordered_changes = sorted(changes, key=attrgetter("at"))
+    # The event that explains the end of the last run may be written after the end of the job.
+    last_moment = until - timedelta.resolution
+    ordered_changes = sorted(
+        (
+            replace(change, at=min(change.at, last_moment)) if change.ends_run else change
+            for change in changes
+        ),
+        key=attrgetter("at"),
+    )
     periods: list[Period] = []
     last_run: Period | None = None
     for run in sorted(runs, key=attrgetter("start")):

@@ -89,6 +89,12 @@ def test_gap_between_two_runs_gets_its_reasons_from_the_events(events, gap):
     assert (job.running_s, job.waiting_s + job.unknown_s) == (4 * 3600, 6 * 3600)
 
 
+def test_write_off_that_is_recorded_after_the_end_explains_the_last_gap():
+    job = build([make_run(0, 2)], (10.1, ServiceStopped("main", "pc"), "agreement_ended"))
+
+    assert list_ends(job) == [("running", 2), ("no_contact", 10)]
+
+
 def test_reason_of_one_gap_does_not_explain_the_next():
     job = build([make_run(0, 2), make_run(4, 6)], (2, PAUSED))
 
