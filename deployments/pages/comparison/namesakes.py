@@ -29,7 +29,7 @@ def describe_namesakes(identity: Identity, deployments: Iterable[Deployment]) ->
             by_name[job.owner_id, job.name[:NAME_CHARS_SEEN]].append(job)
     groups = [jobs for jobs in by_name.values() if len(jobs) > 1]
     parameters = load_parameters(identity, (job for jobs in groups for job in jobs))
-    labels = {}
+    labels: dict[str, str] = {}
     for jobs in groups:
         differences = keep_differences({job.pk: parameters[job.pk] for job in jobs if job.pk in parameters})
         labels |= {key: format_parameters(values)[:LABEL_MAX_CHARS] for key, values in differences.items()}

@@ -156,7 +156,7 @@ class SummaryLoader:
         if has_ended and results.reader is None:
             if get_results_source().awaited(allocation):
                 return replace(previous, notes=[AWAITED], is_reading=_are_results_due(allocation)), False
-            versions = ResultsVersion.objects.filter(pk=source.version_id, digest="")
+            versions = ResultsVersion.objects.filter(pk__in=[source.version_id], digest="")
             notes = [DELETED] if versions.filter(size_bytes__gt=0).exists() else []
             return RunSummary(notes=notes), versions.exists()
         metrics = load_job_metrics(results)

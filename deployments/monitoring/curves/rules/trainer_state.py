@@ -24,7 +24,8 @@ class HistoryParser:
     def parse_block(self, data: bytes) -> tuple[list[Record], int]:
         """Return the whole entries, and how many bytes need not be read again."""
         # With this error handler, any text encodes to the bytes that it came from.
-        text, offset, records = data.decode(errors="surrogateescape"), 0, []
+        text, offset = data.decode(errors="surrogateescape"), 0
+        records: list[Record] = []
         if self.place == "before":
             if (start := HISTORY_START.search(text)) is None:
                 return [], max(0, len(data) - ENTRY_MAX_BYTES)
