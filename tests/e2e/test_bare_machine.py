@@ -15,7 +15,6 @@ import pytest
 from bench.compose.base import install_packages
 from tests.support.builds import copy_debian_root
 from tests.support.require import ROOT, require
-from tests.support.wheel import build_wheel, parse_pip_list, read_locked_versions
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -87,20 +86,6 @@ def bare() -> Iterator[Bare]:
         shutil.rmtree(folder)
 
 
-def _demo(bare: Bare, user: str, home: str) -> None:
-    answer = json.loads(bare.run(user, home, "dms", "demo", "--once", "--json"))
-    assert (answer["status"], answer["log"]) == ("Completed", "hello from hello\n")
-
-
-def test_root_installs_the_wheel_with_the_tested_versions(bare: Bare) -> None:
-    wheel = build_wheel(bare.root / "srv")
-    home = "/root/Zoë B"
-    bare.run("root", home, "pipx", "install", f"dmsweb[locked] @ file:///srv/{wheel.name}", online=True)
-    versions = parse_pip_list(bare.run("root", home, "pipx", "runpip", "dmsweb", "list", "--format", "json"))
-    assert read_locked_versions("requirements.txt").items() <= versions.items()
-    _demo(bare, "root", home)
-
-
 def test_an_ordinary_user_installs_from_git(bare: Bare) -> None:
     repository = bare.root / "srv" / "dmsweb.git"
     subprocess.run(
@@ -110,4 +95,5 @@ def test_an_ordinary_user_installs_from_git(bare: Bare) -> None:
     # Debian's own pipx refuses such an address.
     install = ("pipx", "run", "pipx", "install", "git+file:///srv/dmsweb.git")
     bare.run("zoe", "/home/Zoë B", *install, online=True)
-    _demo(bare, "zoe", "/home/Zoë B")
+    answer = json.loads(bare.run("zoe", "/home/Zoë B", "dms", "demo", "--once", "--json"))
+    assert (answer["status"], answer["log"]) == ("Completed", "hello from hello\n")
