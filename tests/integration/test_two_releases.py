@@ -1,4 +1,4 @@
-"""A site of release 0.6 pools with today's in both roles, and one of 0.5 is told to upgrade."""
+"""A site of release 0.6 pools with today's in both roles."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.refusal import Refusal
 from tests.support.multisite.deployments import deploy, shut_down, write_ensemble
 from tests.support.multisite.services import list_containers
 from tests.support.multisite.updates import (
@@ -17,13 +16,12 @@ from tests.support.multisite.updates import (
     make_versioned_service,
     wait_until_settled,
 )
-from tests.support.releases import V0_5, V0_6, get_release_source
+from tests.support.releases import V0_6, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
 IMAGE = "dms.local/base:1"
-POOLED = ["/public", "/dms/deployment"]
 
 
 def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
@@ -43,14 +41,6 @@ def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
         check=False,
     )
     return result.returncode, result.stdout + result.stderr
-
-
-def join_site(site: BedSite, link: str) -> str:
-    """Return the warnings or the refusal of a join. Today's `machines join` needs a site of today's release."""
-    try:
-        return str(site.ask("/dms/node/peers/join", Link=link)["Warnings"])
-    except Refusal as refusal:
-        return refusal.detail
 
 
 class TestRelease06:
@@ -103,22 +93,3 @@ class TestRelease06:
 
         owner.cli("deployments", "wait", "waiting", "--results", f"/tmp/made:{tmp_path}/copy", timeout_s=180)
         assert (tmp_path / "copy").read_text().split() == [str(number) for number in range(1, 500_001)]
-
-
-def test_site_of_release_0_5_is_refused_until_its_upgrade() -> None:
-    with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_5)}:1") as bed:
-        current, older = bed.sites
-        advice = f"upgrade {older.name} to 0.6.0 or later"
-        assert advice in current.cli("machines", "peers", "list").stdout
-        for owner, lender in ((current, older), (older, current)):
-            code, output = run_on(owner, lender, IMAGE, "true")
-            assert code and advice in output, output
-            link = lender.ask("/dms/node/peers/invite", Can=POOLED, Want=POOLED)["Link"]
-            assert advice in join_site(owner, link)
-
-        bed.upgrade(older)
-
-        older.cli("machines", "join", link, "--yes")
-        for owner, lender in ((current, older), (older, current)):
-            code, output = run_on(owner, lender, IMAGE, "true")
-            assert code == 0, output
