@@ -1,28 +1,18 @@
-"""Virtual machines on a running site: the example from its image to the power button, and single ones."""
+"""A single virtual machine on a running site, from the download of its image to its end."""
 
 from __future__ import annotations
 
 import hashlib
-import os
-import signal
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 
-import httpx
-import pytest
-from playwright.sync_api import Browser, expect
-
-from tests.e2e.browser import log_in, open_window
-from tests.support import guest
 from tests.support.engine import connect_to_engine
-from tests.support.live.exec_command import start_exec_on_terminal
 from tests.support.live.operations import list_containers, wait_for_status
 from tests.support.require import require
-from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
 
@@ -35,62 +25,6 @@ def web(folder: Path) -> Iterator[str]:
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()
         thread.join()
-
-
-def test_vm_example_boots_serves_and_shuts_down_by_power_button(
-    site: Site, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    require("qemu")
-    guest.write_bootable_disk(guest.write_guest_files(tmp_path))
-    monkeypatch.setenv("SSH_KEY", guest.create_ssh_key(tmp_path))
-    ssh, page = find_free_port(), find_free_port()
-    before = site.ask("/dms/node/resources/allocated")
-    file = str(guest.write_example(tmp_path, ssh, page))
-    answer = site.json("deploy", "-f", file, "--wait", "--name", "guest", timeout_s=240)
-    assert answer["status"] == "Running", answer
-    deployment = str(answer["id"])
-
-    def booted() -> str:
-        return guest.run_in_guest(tmp_path, "127.0.0.1", ssh, "cat /proc/sys/kernel/random/boot_id")
-
-    assert guest.read_client_output(site, "guest") == "hello from the guest\n"
-    address = f"http://127.0.0.1:{page}/"
-    assert httpx.get(address, trust_env=False, timeout=30).text == "hello from the guest\n"
-    began = booted()
-
-    emulators = list_containers(deployment)
-    for process in site.processes:  # the supervisor is the first, and takes the others along
-        try:
-            os.kill(int(process["pid"]), signal.SIGKILL)
-        except ProcessLookupError:
-            continue
-    assert booted() == began
-    site.up()
-    wait_for_status(site, deployment, "Running")
-    assert list_containers(deployment) == emulators
-    assert booted() == began
-
-    assert site.cli("exec", "-T", "guest", "server", "--", "uname").stdout == "Linux\n"
-    with closing(start_exec_on_terminal(site, "guest", "server")) as terminal:
-        terminal.until("Ctrl-] to leave")
-        terminal.type("echo $((40 + 2)) is the ans''wer\r")
-        terminal.until("42 is the answer")
-        terminal.type("\x1d")
-        assert terminal.ended() == 0
-    with open_window(browser, site) as window:
-        log_in(window)
-        shown = window.open(f"/deployments/{deployment}/terminal/node1.server/")
-        expect(shown.locator("#terminal-state")).to_have_text("connected")
-        shown.keyboard.type("echo in the brow''ser\n")
-        shown.wait_for_function("() => window.dmsTerminal.text().includes('in the browser')")
-
-    site.cli("stop", "guest", "--yes", "--wait")
-    wait_for(lambda: "powering off" in site.cli("logs", "guest", "server").stdout, what="the end of the log")
-    (server,) = (
-        row for row in site.read("/allocations/", deployment=deployment)["items"] if row["name"] == "server"
-    )
-    assert server["exit_code"] == 0, server  # it was not killed after its time to end
-    assert site.ask("/dms/node/resources/allocated") == before
 
 
 def test_vm_is_started_and_stopped_without_an_ensemble(site: Site, tmp_path: Path) -> None:

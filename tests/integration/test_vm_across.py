@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support import guest
+from tests.support.live.exec_command import start_exec_on_terminal
 from tests.support.multisite.deployments import fetch_url, get_held_resources, get_peer_id, get_placement
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
@@ -42,6 +44,12 @@ def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch:
         idle.cli("start", there.name)
         assert guest.run_in_guest(tmp_path, there.address, ssh, BOOT) == began
         assert one.cli("exec", "-T", "far", "server", "--", *BOOT.split()).stdout == began
+        with closing(start_exec_on_terminal(one, "far", "server")) as terminal:
+            terminal.until("Ctrl-] to leave")
+            terminal.type("echo $((40 + 2)) is the ans''wer\r")
+            terminal.until("42 is the answer")
+            terminal.type("\x1d")
+            assert terminal.ended() == 0
         with run_chromium() as browser, open_window(browser, one) as window:
             log_in(window)
             shown = window.open(f"/deployments/{answer['id']}/terminal/node1.server/")
@@ -50,6 +58,9 @@ def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch:
             shown.wait_for_function("() => window.dmsTerminal.text().includes('in the browser')")
         one.cli("stop", "far", "--yes", "--wait")
         wait_for(lambda: "powering off" in one.cli("logs", "far", "server").stdout, what="the end of the log")
+        allocations = one.read("/allocations/", deployment=answer["id"])["items"]
+        (server,) = (row for row in allocations if row["name"] == "server")
+        assert server["exit_code"] == 0, server  # it was not killed after its time to end
     finally:
         one.cli("drain", "--off")
     wait_for(
