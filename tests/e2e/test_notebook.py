@@ -1,38 +1,23 @@
-"""A real JupyterLab from PyPI, opened by a team: on this site, and on a joined one."""
+"""A real JupyterLab, opened by a team: on this site, and on a joined one."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
+from contextlib import closing
 
 import pytest
-from playwright.sync_api import Browser, Locator, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.e2e.browser import Visitor, open_window, wait_for_deployment_page
+from tests.support.apps.editors import JUPYTERLAB
 from tests.support.engine import connect_to_engine
 from tests.support.live.notebook import open_notebook, sign_up
 from tests.support.live.operations import onboard_when_free, shut_down
 from tests.support.live.site_pair import sites as sites  # noqa: PLC0414 - a fixture
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.images.base_files import build_host_tools_layer, list_shared_libraries
 
 pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
-# The image that the template names.
-TAG = "quay.io/jupyter/scipy-notebook:2026-07-28"
-DOCKERFILE = """FROM {base}
-COPY packages /opt/packages
-COPY start-notebook.py /usr/local/bin/
-RUN mkdir -p /home/jovyan/work /root
-WORKDIR /home/jovyan
-ENV PYTHONPATH=/opt/packages HOME=/root JUPYTERLAB_DIR=/opt/packages/share/jupyter/lab
-ENV JUPYTER_PATH=/opt/packages/share/jupyter
-"""
-START = """#!/bin/sh
-exec python3 -m jupyterlab --ip=0.0.0.0 --no-browser --allow-root "$@"
-"""
 SAVED = (
     "() => fetch('/api/contents/Untitled.ipynb').then((answer) => answer.text())"
     ".then((text) => text.includes('from the cell'))"
@@ -46,45 +31,16 @@ CELL = "open('out.txt', 'w').write('from the cell'); print(6 * 7)"
 
 
 @pytest.fixture(scope="module")
-def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """An image with this machine's Python and JupyterLab."""
-    folder: Path = tmp_path_factory.mktemp("jupyter")
-    packages = folder / "packages"
-    install = [
-        sys.executable,
-        "-m",
-        "pip",
-        "install",
-        "--quiet",
-        "--target",
-        str(packages),
-        "jupyterlab",
-        "ipykernel",
-    ]
-    done = subprocess.run(install, capture_output=True, text=True, timeout=600)
-    if done.returncode:
-        pytest.skip(f"no package registry can be reached: {done.stderr[-300:]}")
-    layer = build_host_tools_layer()
-    assert layer is not None
-    for library in list_shared_libraries(packages.rglob("*.so*")):
-        if packages not in library.parents:
-            layer.copy(library)
-    engine = connect_to_engine()
-    base = "dms-test/machine-of-tests"
-    (folder / "Dockerfile").write_text(DOCKERFILE.format(base=f"{base}:1"))
-    (folder / "start-notebook.py").write_text(START)
-    (folder / "start-notebook.py").chmod(0o755)
-    try:
-        engine.api.import_image_from_data(layer.build_tar(), repository=base, tag="1")
-        engine.images.build(path=str(folder), tag=TAG, rm=True, pull=False)
-        yield TAG
-    finally:
-        for tag in (TAG, f"{base}:1"):
-            engine.images.remove(tag, force=True)
-        engine.close()
+def image(sites: tuple[Site, Site]) -> Iterator[str]:
+    """JupyterLab under the name that the template gives, offered to guests."""
+    sites[1].cli("machines", "allow", "images", JUPYTERLAB.official)
+    with closing(connect_to_engine()) as engine:
+        engine.api.tag(JUPYTERLAB.build(), *JUPYTERLAB.official.split(":"), force=True)
+        yield JUPYTERLAB.official
+        engine.images.remove(JUPYTERLAB.official, force=True)
 
 
-def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
+def deploy_on_joined_site(window: Visitor, team: str) -> str:
     """Deploy with the template, shared with a team, and return the id when it runs."""
     page = window.open("/")
     page.get_by_role("link", name="New deployment").click()
@@ -92,19 +48,28 @@ def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
     page.get_by_text("More options").click()
     page.get_by_label("Share with").select_option(team)
     page.get_by_role("button", name="Deploy", exact=True).click()
-    if elsewhere:
-        expect(page.get_by_role("alert")).to_contain_text("another owner's machine")
-        page.get_by_role("checkbox", name="run my work").check()
-        page.get_by_role("button", name="Deploy", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("another owner's machine")
+    page.get_by_role("checkbox", name="run my work").check()
+    page.get_by_role("button", name="Deploy", exact=True).click()
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
     return wait_for_deployment_page(page)
 
 
-@pytest.mark.parametrize("place", [pytest.param("here", marks=pytest.mark.soak), "on a joined site"])
-def test_newly_invited_users_share_one_notebook(
-    sites: tuple[Site, Site], browser: Browser, image: str, place: str
+def move_notebook(site: Site, deployment: str, target: Site, lab: Page, colleague: Page) -> None:
+    """Write a file in `lab`, move the notebook, and find the file at the target and under the colleague's link."""
+    name, link = f"before-{target.document['peer_id'][-8:]}.txt", colleague.url
+    assert lab.evaluate(WRITE, name) == 201
+    site.cli("move", "--yes", deployment, "--to", target.document["peer_id"], "--wait", timeout_s=400)
+    assert [path.name for path in target.home.glob(f"work/volumes/*/*/{name}")] == [name]
+    colleague.goto(link)
+    for kept in ("out.txt", name):
+        expect(colleague.locator(".jp-DirListing").get_by_text(kept)).to_be_visible(timeout=120_000)
+
+
+def test_invited_users_share_one_notebook_and_their_link_follows_its_moves(
+    sites: tuple[Site, Site], browser: Browser, image: str
 ) -> None:
-    site = sites[0] if place != "here" else sites[1]
+    site, lender = sites
     with (
         open_window(browser, site) as ada,
         open_window(browser, site) as bob,
@@ -118,7 +83,7 @@ def test_newly_invited_users_share_one_notebook(
         for name, role in (("ada", "deployer"), ("bob", "viewer")):
             site.cli("team", "member", "lab", name, "member")
             site.cli("team", "member", "lab/notebooks", name, role)
-        made = deployed(ada, "lab/notebooks", elsewhere=place != "here")
+        made = deploy_on_joined_site(ada, "lab/notebooks")
         lab = open_notebook(ada, made)
         lab.locator(".jp-LauncherCard[data-category='Notebook']").first.click()
         expect(lab.get_by_text("Python 3 (ipykernel) | Idle")).to_be_visible(timeout=120_000)
@@ -144,7 +109,14 @@ def test_newly_invited_users_share_one_notebook(
             assert stranger.goto(f"{site.url}{path}").status == 404  # type: ignore[union-attr]
         stranger.goto(lab.url)
         expect(stranger.get_by_role("heading")).to_have_text("Not found")
+
+        onboard_when_free(site)
+        move_notebook(site, made, site, lab, same)
+        wait_for(lambda: not list(lender.home.glob("work/volumes/*/*/before-*")), what="the deletion")
+        move_notebook(site, made, lender, lab, same)
+        expect(same.locator(".jp-DirListing").get_by_text("before-")).to_have_count(2)
     shut_down(site, made)
+    site.cli("offboard", "--yes")
 
 
 def test_the_first_hour_needs_no_command_and_twelve_clicks(
@@ -181,39 +153,3 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         click(page.get_by_role("button", name="Stop it"))
         expect(head.locator(".page-title")).to_contain_text("Stopped", timeout=120_000)
     assert len(clicks) <= 12
-
-
-def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still_opens_it(
-    sites: tuple[Site, Site], browser: Browser, image: str
-) -> None:
-    other, site = sites
-    onboard_when_free(other)
-    try:
-        with open_window(browser, site) as uma, open_window(browser, site) as val:
-            site.cli("team", "add", "moving")
-            site.cli("team", "add", "moving/notebooks")
-            for window, name in ((uma, "uma"), (val, "val")):
-                sign_up(window, name, "deployer")
-                site.cli("team", "member", "moving", name, "member")
-                site.cli("team", "member", "moving/notebooks", name, "deployer")
-            made = deployed(uma, "moving/notebooks")
-            lab = open_notebook(val, made)
-            token = site.ask("/dms/token/new", User="uma", Name="test")["Token"]
-            site.cli(
-                "accept-site", site.read("/peers/")["items"][0]["did"], "--url", site.url, "--token", token
-            )
-            link, written = lab.url, list[str]()
-            for target in (other, site):
-                written.append(f"before-{len(written)}.txt")
-                assert lab.evaluate(WRITE, written[-1]) == 201
-                site.cli("move", "--yes", made, "--to", target.document["peer_id"], "--wait", timeout_s=400)
-                assert [path.name for path in target.home.glob(f"work/volumes/*/*/{written[-1]}")] == written[
-                    -1:
-                ]
-                lab.goto(link)
-                for name in written:
-                    expect(lab.locator(".jp-DirListing").get_by_text(name)).to_be_visible(timeout=120_000)
-            wait_for(lambda: not list(other.home.glob("work/volumes/*/*/before-*")), what="the deletion")
-        shut_down(site, made)
-    finally:
-        other.cli("offboard", "--yes", check=False)
