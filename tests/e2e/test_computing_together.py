@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -16,6 +16,7 @@ from deployments.spec.template.rules import render_template
 from tests.support.apps.science import PYTORCH
 from tests.support.multisite.deployments import get_peer_id, get_placement, get_status
 from tests.support.programs import PATIENCE_S, build_image, install, write_script
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, create_testbed
 
@@ -109,7 +110,7 @@ def completed(bed: Bed, file: Path, service: str) -> str:
     return key
 
 
-def test_mpi_gathers_from_both_sites(bed: Bed, tmp_path: Path) -> None:
+def check_mpi_gather(bed: Bed, tmp_path: Path) -> None:
     folder, file = tmp_path / "image", tmp_path / "compose.yaml"
     pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--ignore-installed")
     install(folder, *pip, "--prefix", "prefix", "mpich==5.0.2", "mpi4py==4.1.2")
@@ -121,9 +122,11 @@ def test_mpi_gathers_from_both_sites(bed: Bed, tmp_path: Path) -> None:
     assert "[(0, 'rank-1'), (1, 'rank-2')]" in bed.sites[0].cli("logs", key, "rank-1").stdout
 
 
-def test_an_all_reduce_of_torchrun_gives_the_right_sum(bed: Bed, tmp_path: Path) -> None:
+def check_torchrun_sum(bed: Bed, tmp_path: Path) -> None:
     one, file = bed.sites[0], tmp_path / "training.yaml"
     (tag,) = {replace(PYTORCH, files={"/workspace/total.py": TOTAL}).build(site.docker) for site in bed.sites}
+    for site in bed.sites:
+        site.cli("machines", "allow", "images", tag)
     template = load_templates(tmp_path / "templates")["torchrun"]
     values = template.defaults | {
         "image": tag,
@@ -139,3 +142,10 @@ def test_an_all_reduce_of_torchrun_gives_the_right_sum(bed: Bed, tmp_path: Path)
     for rank in range(2):
         one.cli("cp", f"{key}/train-{rank + 1}:/results/total.txt", str(tmp_path))
         assert (tmp_path / "total.txt").read_text() == f"{rank} 2 {(1 + 2) * sum(range(1_000_000))}\n"
+
+
+@pytest.mark.parametrize("check", rotate([check_mpi_gather, check_torchrun_sum], 1, others=pytest.mark.soak))
+def test_group_computes_across_both_sites(
+    bed: Bed, tmp_path: Path, check: Callable[[Bed, Path], None]
+) -> None:
+    check(bed, tmp_path)

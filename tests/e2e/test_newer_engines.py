@@ -10,6 +10,7 @@ from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.launcher.newer.running import newer_engine
 from tests.support.live.operations import IMAGE, onboard_when_free
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -51,7 +52,7 @@ def opened(site: Site) -> str:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", ["docker_28", "podman"])
+@pytest.mark.parametrize("name", rotate(["docker_28", "podman"], 1, others=pytest.mark.soak))
 def test_the_demo_a_built_project_its_update_and_results_work(name: str, tmp_path: Path) -> None:
     (tmp_path / "web").mkdir()
     (tmp_path / "web" / "Dockerfile").write_text(DOCKERFILE)

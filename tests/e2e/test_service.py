@@ -17,6 +17,7 @@ from tests.support.live.service import SERVICE, get_only_container
 from tests.support.machine import Machine, boot_machines
 from tests.support.releases import V0_1
 from tests.support.require import ROOT, require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.timeout(900)
@@ -155,14 +156,18 @@ def test_an_upgrade_reaches_both_machines_and_keeps_the_containers(lab):
 
 @pytest.mark.parametrize(
     ("file", "text", "why"),
-    [
-        ("node/migrations/9999_broken.py", BROKEN, "this migration is broken"),
-        (
-            "workers/runtime/heartbeat.py",
-            "\nraise ValueError('a broken worker')\n",
-            "worker does not start",
-        ),
-    ],
+    rotate(
+        [
+            ("node/migrations/9999_broken.py", BROKEN, "this migration is broken"),
+            (
+                "workers/runtime/heartbeat.py",
+                "\nraise ValueError('a broken worker')\n",
+                "worker does not start",
+            ),
+        ],
+        1,
+        others=pytest.mark.soak,
+    ),
     ids=["migration", "worker"],
 )
 def test_a_broken_release_leaves_the_old_one_running_with_its_data(lab, file, text, why):

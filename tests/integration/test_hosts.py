@@ -24,9 +24,10 @@ from dmsweb.testbed import cleanup
 from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
 from tests.support.backups import S3_KEYS, serve_s3_bucket
-from tests.support.examples import get_search_seed, is_soak
+from tests.support.examples import is_soak
 from tests.support.live.operations import IMAGE, make_ensemble
 from tests.support.require import require
+from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
@@ -258,12 +259,17 @@ def test_deployments_survive_hosts_hanging_and_being_killed(site):
     with all_the_time(deploy, 6), never_twice(site.bed, mover):
         first = site.primary()
         hosts = sorted(site.hosts, key=lambda host: host is not first)
-        if is_soak():
-            losses = [(host, how) for host in hosts for how in ("silent", "killed")]
-        else:
-            losses = [(first, "silent"), (hosts[get_search_seed() % len(hosts)], "killed")]
+        losses = [(host, how) for host in hosts for how in ("silent", "killed")]
+        if not is_soak():
+            losses = choose_cases(losses[:2], 1)  # the hardest loss: the leader with the primary database
         assert [lose(host, how) for host, how in losses][0]
 
+    wait_for(
+        lambda: len(site.ask(f"{DEPLOYMENT}/info/schedule", ID="tick")["Runs"]) > 1,
+        timeout_s=60,
+        what="two scheduled runs",
+        every_s=1,
+    )
     site.ask(f"{DEPLOYMENT}/schedule/pause", ID="tick")
     for key in acknowledged:
         site.reached(key, "Completed", "Failed")

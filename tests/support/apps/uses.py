@@ -274,7 +274,7 @@ class Chat(Use):
 
 
 USES = (Workspace, Pages, Database, Objects, LlamaCpp, Notebook, Editor, Cluster, Experiments, Chat, Vllm)
-USES_PER_RELEASE = 3
+USES_PER_RELEASE = 1
 
 
 def mark_unless_in_rotation(use: type[Use], marker: pytest.MarkDecorator) -> Callable[[Any], Any]:
