@@ -41,11 +41,11 @@ from tests.support.site import running_site
 pytestmark = [pytest.mark.timeout(1_200), pytest.mark.xdist_group("sleeping_programs")]
 # It takes more than twice the idle time.
 TRAINING = (
-    "import time; print(6 * 7, flush=True); end = time.time() + 70; "
+    "import time; print(6 * 7, flush=True); end = time.time() + 55; "
     "any(time.time() > end for _ in iter(int, 1)); open('trained.txt', 'w').close()"
 )
 # Alone, an answer takes about so long. Without `drain_period`, an instance has 10 s for it.
-ANSWER_S = 20
+ANSWER_S = 15
 
 
 def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
@@ -139,7 +139,8 @@ def streamed(client, tokens):
 
 def test_model_scales_from_zero_to_two_sites_and_back_without_cutting_a_response():
     image = LLAMA_CPP.build()
-    with run_quick_sleep_sites() as (site, _), ThreadPoolExecutor(3) as pool:
+    with run_quick_sleep_sites() as (site, lender), ThreadPoolExecutor(3) as pool:
+        lender.cli("machines", "allow", "images", image)
         onboard_when_free(site)
         key = deploy(site, model(image, "v1"), Name="llm")
         wait_until_asleep(site, key)
