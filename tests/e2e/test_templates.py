@@ -130,7 +130,7 @@ def test_service_keeps_its_data_over_crash_stop_update_and_restore(
             done(site, "volumes", "backup", volume)
         done(site, "stop", deployment)
         for volume in volumes:
-            site.ask("/dms/node/volume/delete", Name=volume)
+            site.ask("/dms/node/volume/delete", Name=volume, Force=True)
             done(site, "volumes", "restore", volume)
         done(site, "start", deployment, *AS_LONG_AS_APPLY)
         use.check()

@@ -86,7 +86,8 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit,
             what="another leader",
         )
         wait_for(
-            lambda: leader.cli("worker", "end", "--node", name, check=False).returncode == 0, timeout_s=60
+            lambda: leader.cli("worker", "end", "--node", name, "--yes", check=False).returncode == 0,
+            timeout_s=60,
         )
 
         as_before = ("--url", f"http://127.0.0.1:{port}", "--token", token)
