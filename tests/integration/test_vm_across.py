@@ -44,7 +44,7 @@ def test_example_vm_runs_on_another_site(idle: Bed, tmp_path: Path, monkeypatch:
         idle.cli("start", there.name)
         assert guest.run_in_guest(tmp_path, there.address, ssh, BOOT) == began
         assert one.cli("exec", "-T", "far", "server", "--", *BOOT.split()).stdout == began
-        with closing(start_exec_on_terminal(one, "far", "server")) as terminal:
+        with one.inside.entered(), closing(start_exec_on_terminal(one, "far", "server")) as terminal:
             terminal.until("Ctrl-] to leave")
             terminal.type("echo $((40 + 2)) is the ans''wer\r")
             terminal.until("42 is the answer")
