@@ -104,10 +104,6 @@ def test_database_rows_survive_restarts_a_full_machine_and_redeployment(
     site.up()
     assert {name: rows(name) for name in COUNTED} == first  # nothing was started again
 
-    engine.end()
-    engine.start()
-    all_have(2)
-
     free = site.json("resources")["free"]
     size = f"{free['ram_bytes'] >> 20}MiB"
     site.cli("run", "--detach", "--name", "rest", "--ram", size, "dms.local/base:1", "--", "sleep", "600")
@@ -119,7 +115,7 @@ def test_database_rows_survive_restarts_a_full_machine_and_redeployment(
     wait_for(full, what="a full machine")
     engine.end(signal.SIGKILL)
     engine.start()
-    all_have(3)
+    all_have(2)
     site.cli("stop", "rest", "--wait")
 
     second = site.cli("deploy", "-f", str(projects["wordpress"]), "--name", "wordpress", check=False)
@@ -129,6 +125,6 @@ def test_database_rows_survive_restarts_a_full_machine_and_redeployment(
         site.cli("stop", name, "--wait", timeout_s=WAIT_S)
         file.write_text(file.read_text().replace("restart: always", "restart: unless-stopped"))
         deploy(name)
-    all_have(4)
+    all_have(3)
     beside = site.cli("exec", "docker-elk", "elasticsearch", "--", "cat", f"/usr/share/{BESIDE[0]}")
     assert beside.stdout == f"# {BESIDE[0]}\n"

@@ -22,6 +22,7 @@ from tests.integration.docker_registry import Registry, run_registry
 from tests.support.multisite.deployments import get_peer_id
 from tests.support.multisite.worker_machines import onboard_machine
 from tests.support.require import require
+from tests.support.rotation import take_turns
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.testbed import Bed
@@ -182,6 +183,7 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
     ]
 
 
+@take_turns(1, 2, others=pytest.mark.soak)
 @pytest.mark.xdist_group("workers")
 def test_file_secret_and_tag_changes_roll_out_and_back_on_a_worker_node(
     docker_client: DockerClient, tmp_path: Path
@@ -199,6 +201,7 @@ def test_file_secret_and_tag_changes_roll_out_and_back_on_a_worker_node(
             changes_and_goes_back(shop, [store], site.host)
 
 
+@take_turns(0, 2, others=pytest.mark.soak)
 def test_file_secret_and_tag_changes_roll_out_and_back_on_another_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     with ExitStack() as stack:

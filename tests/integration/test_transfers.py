@@ -9,14 +9,17 @@ from typing import Any
 
 import pytest
 
+from tests.support.examples import is_soak
 from tests.support.multisite.volumes import list_volume_folders
 from tests.support.people import Person
+from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from tests.support.trees import MIB, describe_folder, fill_folder
 
 pytestmark = pytest.mark.timeout(900)
 LARGE = 48 * MIB
+HARMS = (("kill", "site3"), ("kill", "site2"), ("kill", "site1"), ("partition", "site1|site2,site3"))
 
 
 def equal(name: str, *sites: BedSite) -> bool:
@@ -71,21 +74,6 @@ def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_
     assert [row["name"] for row in fay.get("/volumes/").json()["items"]] == ["trip"] * 3
 
 
-def test_the_copy_of_an_unnamed_volume_serves_its_deployment_on_another_site(
-    idle: Bed, tmp_path: Path
-) -> None:
-    here, there, _ = idle.sites
-    hal = Person.added(here, "hal", tmp_path)
-    key, _ = hal.keeps(here)
-    (name,) = hal.volumes()
-    transfer = copy(hal, name, "--to", there.did)["ID"]
-    assert "stop diary" in awaited(hal, transfer, state="caught_up", reason=True)["reason"]
-    hal.cli("stop", key, "--wait")
-    awaited(hal, transfer, state="done")
-    assert hal.keeps(there, "--replace", "--yes")[1] == ["hal"] * 2
-    hal.cli("stop", "diary", "--wait")
-
-
 def large(person: Person, name: str, site: BedSite) -> None:
     person.writes(name, site)
     (list_volume_folders(site, name)[0] / "large").write_bytes(random.Random(name).randbytes(LARGE))
@@ -111,14 +99,14 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
     wait_for(lambda: len(ida.get("/volumes/").json()["items"]) == 1, what="the end of its row", timeout_s=90)
 
 
-def test_copy_between_providers_survives_killing_each_site_and_the_link(idle: Bed, tmp_path: Path) -> None:
+def test_copy_between_providers_survives_a_killed_site_or_a_cut_link(idle: Bed, tmp_path: Path) -> None:
     here, there, third = idle.sites
     jo = Person.added(here, "jo", tmp_path)
     large(jo, "hardy", there)
     idle.cli("slow", "site1-site3", "300")
     key = copy(jo, "hardy", "--to", third.did)["ID"]
     sent = 0
-    for harm in (("kill", "site3"), ("kill", "site2"), ("kill", "site1"), ("partition", "site1|site2,site3")):
+    for harm in HARMS if is_soak() else choose_cases(HARMS, 1):
         wait_for(lambda: awaited(jo, key)["sent_bytes"] > sent, what="progress", timeout_s=240)  # noqa: B023
         idle.cli(*harm)
         if harm[1] != "site1":

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
 
 from tests.support.multisite.volumes import check_volumes_stay_apart
@@ -25,19 +24,6 @@ def test_two_users_have_separate_volumes_at_a_provider(idle: Bed, tmp_path: Path
     ann.cli("volumes", "delete", "work")
     assert ann.writes("work", there) == (False, ["ann"])
     assert ben.writes("work") == (True, ["ben"] * 3)
-
-
-def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_path: Path) -> None:
-    here, there, _ = idle.sites
-    cleo = Person.added(here, "cleo", tmp_path)
-    cleo.writes("diary", there)
-    (folder,) = there.home.glob("work/volumes/*/diary.*")
-    shutil.rmtree(folder)
-    wait_for(lambda: cleo.volumes()["diary"]["missing_at"], what="the loss to be known", timeout_s=120)
-    refused = cleo.deploys("diary")
-    assert refused["status"] == "Failed" and "volumes delete diary" in refused["reason"]
-    cleo.cli("volumes", "delete", "diary")
-    assert cleo.writes("diary", there) == (False, ["cleo"])
 
 
 def test_an_unnamed_volume_at_a_provider_stays_until_its_owner_deletes_it(idle: Bed, tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import pytest
@@ -10,6 +10,7 @@ import pytest
 from tests.support.examples import get_search_seed
 
 Case = TypeVar("Case")
+Test = TypeVar("Test", bound=Callable[..., Any])
 
 
 def choose_cases(cases: Sequence[Case], count: int) -> list[Case]:
@@ -27,3 +28,10 @@ def rotate(cases: Sequence[Any], count: int, *, others: pytest.MarkDecorator) ->
         pytest.param(*(case if isinstance(case, tuple) else (case,)), marks=() if case in chosen else others)
         for case in cases
     ]
+
+
+def take_turns(position: int, count: int, *, others: pytest.MarkDecorator) -> Callable[[Test], Test]:
+    """Return the decorator for one of `count` similar tests. It gives the marker `others` to all but the chosen one."""
+    if position in choose_cases(range(count), 1):
+        return lambda test: test
+    return others
