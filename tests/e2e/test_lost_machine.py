@@ -24,6 +24,7 @@ from tests.support.live.operations import (
     query_column,
 )
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site
 
@@ -79,7 +80,10 @@ def proved(site: Site) -> dict[str, Any]:
 
 @pytest.mark.parametrize(
     ("kind", "database"),
-    [pytest.param("folder", "sqlite", marks=pytest.mark.soak), ("s3", "postgresql"), ("sftp", "sqlite")],
+    [
+        pytest.param("folder", "sqlite", marks=pytest.mark.soak),
+        *rotate([("s3", "postgresql"), ("sftp", "sqlite")], 1, others=pytest.mark.soak),
+    ],
 )
 def test_the_site_comes_back_from_its_repository_and_key_alone(
     kind: str, database: str, tmp_path: Path
@@ -148,29 +152,20 @@ def with_a_volume(folder: Path, environment: dict[str, str] | None = None) -> It
     require("docker")
     with running_site(environment) as site:
         onboard_when_free(site)
-        in_volume(
-            site, "head -c 3000000 /dev/urandom > noise; echo first > note; chown 70:71 note; chmod 640 note"
-        )
+        fill_volume(site)
         yield site, site.json("backups", "set", str(folder))["Password"]
+
+
+def fill_volume(site: Site) -> None:
+    in_volume(
+        site, "head -c 3000000 /dev/urandom > noise; echo first > note; chown 70:71 note; chmod 640 note"
+    )
 
 
 def in_volume(site: Site, script: str) -> str:
     return site.cli(
         "run", "--cpu", "0.1", "-v", "rows:/data", IMAGE, "--", "sh", "-c", f"cd /data; {script}"
     ).stdout
-
-
-def test_damaged_repository_fails_the_restore_test_and_notifies_the_operator(tmp_path: Path) -> None:
-    with with_a_volume(tmp_path) as (site, key):
-        site.cli("backups", "now")
-        assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
-        damage_repository(tmp_path)
-        failed = site.cli("backups", "prove", check=False)
-        assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
-        told = query_column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
-        assert told == ["The restore test of the backups failed: The repository is damaged."]
-        assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
-        assert key not in site.log("worker") + site.log("web")
 
 
 def test_an_earlier_backup_comes_back_with_the_volumes_of_its_time(tmp_path: Path) -> None:
@@ -247,15 +242,31 @@ def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_repo
         assert site.json("backups", "now")["State"] == "done"
 
 
-def test_page_sets_up_backups_and_shows_the_first_backup_and_restore_test(tmp_path: Path) -> None:
+def test_page_sets_up_backups_and_damage_fails_the_next_restore_test(tmp_path: Path) -> None:
     require("restic")
-    with running_site() as site, run_chromium() as browser, open_window(browser, site, width=390) as window:
-        log_in(window)
-        page = window.open("/backups/")
-        page.get_by_label("Address").fill(str(tmp_path))
-        page.get_by_role("button", name="Set up").click(timeout=WAIT_S * 1000)
-        expect(page.locator("#backup-key")).to_have_text(site.cli("backups", "key").stdout.strip())
-        page.get_by_role("button", name="back up now").click()
-        expect(page.locator("#last-proof")).to_contain_text("restored and compared", timeout=WAIT_S * 1000)
-        expect(page.locator("#last-backup")).to_contain_text("saved the site")
-        assert (window.violations(), window.overflow(), window.complaints) == ([], 0, [])
+    require("docker")
+    with running_site() as site:
+        onboard_when_free(site)
+        fill_volume(site)
+        with run_chromium() as browser, open_window(browser, site, width=390) as window:
+            log_in(window)
+            page = window.open("/backups/")
+            page.get_by_label("Address").fill(str(tmp_path))
+            page.get_by_role("button", name="Set up").click(timeout=WAIT_S * 1000)
+            key = site.cli("backups", "key").stdout.strip()
+            expect(page.locator("#backup-key")).to_have_text(key)
+            page.get_by_role("button", name="back up now").click()
+            expect(page.locator("#last-proof")).to_contain_text(
+                "restored and compared", timeout=WAIT_S * 1000
+            )
+            expect(page.locator("#last-backup")).to_contain_text("saved the site")
+            assert (window.violations(), window.overflow(), window.complaints) == ([], 0, [])
+        assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
+
+        damage_repository(tmp_path)
+        failed = site.cli("backups", "prove", check=False)
+        assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
+        told = query_column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
+        assert told == ["The restore test of the backups failed: The repository is damaged."]
+        assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
+        assert key not in site.log("worker") + site.log("web")
