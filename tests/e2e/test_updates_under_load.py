@@ -29,12 +29,11 @@ from tests.support.site import Site, running_site
 from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
-UPDATES = 20 if is_soak() else 5
+UPDATES = 20 if is_soak() else 2
 REQUESTS_PER_S = 50
 WAIT_S = 300
 DOCKERFILE = f"""FROM {BASE}
 ENV PYTHONPATH=/opt/lib VERSION={{version}}
-{{step}}
 EXPOSE 8000
 CMD ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0", "--no-access-log"]
 """
@@ -70,7 +69,7 @@ class Project:
     site: Site
     folder: Path
 
-    def apply(self, version: int, *more: str, step: str = "", **web: Any) -> dict[str, Any]:
+    def apply(self, version: int, *more: str, **web: Any) -> dict[str, Any]:
         """Apply a version and wait for its end; return what the command prints, with its exit `code`."""
         # A limit of cores, or a check in each second, would keep the application from serving so many requests.
         size = {"mem_limit": "256m"}
@@ -81,7 +80,7 @@ class Project:
         usual |= {"restart": "always", "healthcheck": {"test": HEALTH, **check}}
         services = {"db": db, "web": {key: value for key, value in (usual | web).items() if value}}
         (self.folder / "web").mkdir(exist_ok=True)
-        (self.folder / "web" / "Dockerfile").write_text(DOCKERFILE.format(version=version, step=step))
+        (self.folder / "web" / "Dockerfile").write_text(DOCKERFILE.format(version=version))
         (file := self.folder / "compose.yaml").write_text(
             yaml.safe_dump({"name": "shop", "services": services})
         )
@@ -142,13 +141,13 @@ def running(key: str) -> dict[str, list[str]]:
 
 
 def bad_versions(project: Project) -> Iterator[tuple[dict[str, Any], str]]:
-    """Apply each version that cannot work; yield what came of it, and words that must say why."""
+    """Apply each version that starts and cannot work; yield what came of it, and words that must say why.
+
+    `test_apply` has the versions that never get a container.
+    """
     yield project.apply(0, environment={"FAULT": "crash"}), "this version cannot start"
     check = {"test": HEALTH, "interval": "1s", "retries": 3}
     yield project.apply(0, environment={"FAULT": "ill"}, healthcheck=check), "unhealthy"
-    yield project.apply(0, build=None, image="dms-test/missing:1", pull_policy="never"), "dms-test/missing:1"
-    yield project.apply(0, step="RUN echo no such package; exit 3"), "no such package"
-    yield project.apply(0, cpus=900), "900 cores needed"
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from tests.support.live.operations import (
     wait_for_status,
 )
 from tests.support.live.site_pair import sites as sites
+from tests.support.rotation import take_turns
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.web_service import PORT, build_web_image
@@ -134,12 +135,15 @@ def changed_under_load(site: Site, image: str) -> Iterator[Visited]:
         shut_down(site, key)
 
 
+# Each run covers both places: `test_updates_under_load` takes the other one.
+@take_turns(1, 2, others=pytest.mark.soak)
 def test_no_request_fails_on_this_site(site: Site, image: str) -> None:
     with changed_under_load(site, image) as web:
         web.apply(version(image, 5))
         assert web.answering() == ["5"]
 
 
+@take_turns(0, 2, others=pytest.mark.soak)
 def test_no_request_fails_on_another_site_or_on_both(sites: tuple[Site, Site], image: str) -> None:
     asking, _ = sites
     with changed_under_load(asking, image) as web:

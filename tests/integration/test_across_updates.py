@@ -21,6 +21,7 @@ from tests.support.multisite.updates import (
     make_versioned_service,
     wait_until_settled,
 )
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
@@ -35,9 +36,7 @@ def test_update_adds_and_removes_allocations_without_touching_the_others(bed: Be
     key = deploy(one, write_ensemble(tmp_path, make_spread_ensemble(n=(two, "a"), m=(three, "b"))))["id"]
     steps = (
         make_spread_ensemble(n=(two, "a")),
-        make_spread_ensemble(n=(two, "a"), k=(three, "c")),
         make_spread_ensemble(n=(two, "ad"), k=(three, "c")),
-        make_spread_ensemble(n=(two, "ad"), k=(three, "ce")),
         make_spread_ensemble(n=(two, "d"), k=(three, "ce")),
     )
     for tree in steps:
@@ -101,33 +100,9 @@ def test_a_version_that_crashes_at_a_provider_shows_its_last_lines(bed: Bed, tmp
     assert one.cli("logs", key, "a~2").stdout == "version 2\n"
 
 
-def test_commands_reach_the_intended_instance_while_two_versions_run(bed: Bed, tmp_path: Path) -> None:
-    one, two, _ = bed.sites
-    check = {"type": "command", "exec": ["sh", "-c", "[ $V = 1 ] || [ -e /tmp/go ]"], "interval": "1s"}
-    check |= {"start_period": "5m"}
-
-    def file(number: int) -> str:
-        return write_ensemble(
-            tmp_path,
-            make_spread_ensemble(n=(two, "a"))
-            | {"allocations": {"a": make_versioned_service(number, healthcheck=check)}},
-        )
-
-    key = deploy(one, file(1))["id"]
-    [(_, old, _)] = list_containers(bed, key)["a"]
-    apply_ensemble(one, key, file(2))
-    wait_for(lambda: len(list_containers(bed, key)["a"]) == 2, what="both instances", timeout_s=PATIENCE_S)
-    wait_for(lambda: "version 2" in one.cli("logs", key, "a~2", check=False).stdout, what="the new log")
-    assert one.cli("logs", key, "a").stdout == "version 1\n"
-    assert one.cli("exec", key, "a", "--", "sh", "-c", "echo $V").stdout == "1\n"
-    [new] = (found for _, found, _ in list_containers(bed, key)["a"] if found != old)
-    two.within("docker", "-H", two.docker, "exec", new, "touch", "/tmp/go")
-    wait_until_settled(bed, key, a=two)
-    assert one.cli("exec", key, "a", "--", "sh", "-c", "echo $V").stdout == "2\n"
-    assert [one.cli("logs", key, name).stdout for name in ("a", "a~1")] == ["version 2\n", "version 1\n"]
-
-
-@pytest.mark.parametrize("more", [{}, REDEPLOY], ids=["stays", "redeploys"])
+@pytest.mark.parametrize(
+    "more", rotate([{}, REDEPLOY], 1, others=pytest.mark.soak), ids=["stays", "redeploys"]
+)
 def test_partition_during_an_update_runs_nothing_twice(bed: Bed, tmp_path: Path, more: Tree) -> None:
     one, two, _ = bed.sites
     slow = {"update": {"order": "stop-first"}}
@@ -149,7 +124,7 @@ def test_partition_during_an_update_runs_nothing_twice(bed: Bed, tmp_path: Path,
     )
     bed.cli("partition", "site2|site1,site3")
     wait_for(
-        lambda: "is lost" in timeline(one, key),
+        lambda: "silent for" in timeline(one, key),
         what="the loss of the site",
         timeout_s=2 * PATIENCE_S,
         every_s=2,

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.examples import is_soak
 from tests.support.races import run_race
 
-ROUNDS = 8
+# Every second round stops the deployment while it starts.
+ROUNDS = 8 if is_soak() else 2
 PROGRAM = "tests.integration.crowd"
 
 

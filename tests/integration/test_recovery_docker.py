@@ -21,6 +21,7 @@ from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import create_user
 from tests.integration.docker_rig import wait_for
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from tests.support.rotation import rotate
 from workers.executors.base import Execution, ExecutionState
 from workers.executors.registry import resolve_container_name
 
@@ -162,13 +163,18 @@ def owner(site: SteppedSite) -> Client:
 
 @pytest.mark.parametrize(
     ("tree", "expected"),
-    [
-        pytest.param(by_policy("one_for_one"), ONE, id="one_for_one"),
-        pytest.param(by_policy("one_for_all"), ALL, id="one_for_all"),
-        pytest.param(by_policy("rest_for_one"), REST, id="rest_for_one", marks=pytest.mark.soak),
-        # The other two strategies are told apart in pure code, by its own tests.
-        pytest.param(by_supervisor("RestForOne"), REST, id="RestForOne"),
-    ],
+    # Unit tests tell all policies and strategies apart.
+    rotate(
+        [
+            (by_policy("one_for_one"), ONE),
+            (by_policy("one_for_all"), ALL),
+            (by_policy("rest_for_one"), REST),
+            (by_supervisor("RestForOne"), REST),
+        ],
+        1,
+        others=pytest.mark.soak,
+    ),
+    ids=["one_for_one", "one_for_all", "rest_for_one", "RestForOne"],
 )
 def test_exactly_the_expected_allocations_restart_in_order_with_the_reason(
     site: SteppedSite,

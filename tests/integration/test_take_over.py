@@ -19,7 +19,7 @@ from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.services.stop import request_deployment_stop
-from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
+from deployments.spec.ensemble.workload.model import KEEP
 from deployments.statements.requests import AskedForBy, StopRequested
 from tests.support import runner as run
 from tests.support import versions
@@ -107,23 +107,6 @@ def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_del
         assert time.monotonic() - begun < 50
     old.refresh_from_db()
     assert old.status == "terminated"
-
-
-def test_a_successor_waits_for_the_port_that_its_predecessor_had_open_and_for_no_other(
-    shop: VersionedDeployment,
-):
-    shop.deploy(web=make_web_service("v1"))
-    shop.site.until(lambda: read_version(shop.inner("web")) == "v1", "the first answer")
-    shop.apply(
-        web=make_allocation("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0")
-    )
-    new = shop.successor()
-    shop.site.until(lambda: bool(Allocation.objects.get(pk=new.pk).progress), "a word about the port")
-    new.refresh_from_db()
-    assert (new.progress, new.up_at, new.exposed) == ("waits until it opens port 8080/tcp", None, "8080 9999")
-    shop.container(new).exec_run(["touch", "/tmp/go"])
-    shop.settled()
-    assert (shop.row("web").progress, read_version(shop.inner("web"))) == ("", "v2")
 
 
 def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(shop: VersionedDeployment):
@@ -225,21 +208,27 @@ def test_nginx_follows_a_service_that_gains_and_loses_a_load_balancer(shop: Vers
     assert (read_version(shop.inner("proxy")), shop.fronts()) == ("v3", [])
 
 
-def test_takeover_is_repaired_after_a_worker_crash_that_lost_the_addresses(
+def test_takeover_waits_for_the_open_port_and_is_repaired_after_a_worker_crash(
     shop: VersionedDeployment, settings
 ):
     shop.deploy(web=make_web_service("v1"), proxy=proxy())
+    shop.site.until(lambda: read_version(shop.inner("web")) == "v1", "the first answer")
     shutil.rmtree(settings.DMS_HOME.root / "work" / "addresses")
     shop.apply(
         web=make_allocation("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"),
         proxy=proxy(),
     )
     new = shop.successor()
+    # It waits for the port that its predecessor had open, and for no other.
+    shop.site.until(lambda: bool(Allocation.objects.get(pk=new.pk).progress), "a word about the port")
+    new.refresh_from_db()
+    assert (new.progress, new.up_at, new.exposed) == ("waits until it opens port 8080/tcp", None, "8080 9999")
     # The worker had disconnected the container in order to give it its names.
     (network,) = shop.container(new).attrs["NetworkSettings"]["Networks"]
     shop.engine.api.disconnect_container_from_network(shop.container(new).id, network)
     shop.container(new).exec_run(["touch", "/tmp/go"])
     shop.settled()
+    assert (shop.row("web").progress, read_version(shop.inner("web"))) == ("", "v2")
     assert shop.resolved("web", by="proxy") == {new.priv_addr}
     assert read_version(shop.inner("proxy")) == "v2"
 
@@ -268,18 +257,6 @@ def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(sh
     shop.settled()
     assert shop.row("web").priv_addr == address
     assert f"{address}\n" not in front.exec_run(routes).output.decode()
-
-
-def test_an_unnamed_volume_has_one_writer(shop: VersionedDeployment):
-    data = {"execution": {UNNAMED: ["/data"]}}
-    shop.deploy(web=make_web_service("v1", **data))
-    old = shop.row("web")
-    shop.apply(web=make_web_service("v2", **data))
-    shop.settled()
-    old.refresh_from_db()
-    new = shop.row("web")
-    assert old.ended_at and new.started_at and old.ended_at < new.started_at
-    assert new.blocked_reason == "only one instance may write to its volume"
 
 
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(

@@ -31,6 +31,7 @@ from deployments.rules.states import AllocationStatus, Desired, PartState, Statu
 from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from tests.support.examples import get_search_length, get_search_seed
+from tests.support.rotation import rotate
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import NODES, REPLICAS, Network, Step, wanted
 
@@ -456,24 +457,24 @@ def _log_step(step: Step) -> None:
         event(f"{role}: {before} -> {after}")
 
 
-@pytest.mark.parametrize(
-    ("count", "random_seed"),
-    [
-        pytest.param(20, 20261227, id="20"),
-        pytest.param(
-            get_search_length(1_000),
-            get_search_seed(),
-            id="search",
-            marks=[pytest.mark.long, pytest.mark.timeout(1_800)],
-        ),
-    ],
-)
-@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves, AmidEvictions, AmidGpuFaults])
-def test_engine_invariants_hold_for_random_event_orders(
-    machine: type[AnyOrder], count: int, random_seed: int
-) -> None:
+MACHINES = [AnyOrder, AmidChanges, AmidMoves, AmidEvictions, AmidGpuFaults]
+
+
+def run_event_orders(machine: type[AnyOrder], count: int, random_seed: int) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(seed(random_seed)(machine), settings=tried)
+
+
+@pytest.mark.parametrize("machine", MACHINES)
+def test_engine_invariants_hold_for_random_event_orders(machine: type[AnyOrder]) -> None:
+    run_event_orders(machine, 20, 20261227)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize("machine", rotate(MACHINES, 2, others=pytest.mark.soak))
+def test_search_finds_no_event_order_that_breaks_an_invariant(machine: type[AnyOrder]) -> None:
+    run_event_orders(machine, get_search_length(1_000), get_search_seed())
 
 
 def test_deployment_stops_running_when_all_instances_fail_after_a_failed_rollback() -> None:
