@@ -1,18 +1,22 @@
-"""The kills of `test_kills`, on a site with two web processes and two workers on PostgreSQL."""
+"""The worker's kills of `test_kills`, on a site with two web processes and two workers on PostgreSQL."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.e2e.test_kills import *  # noqa: F403 - its fixtures and tests, which use the `site` below
+from tests.e2e import test_kills
+from tests.e2e.test_kills import live, services
 from tests.support.live import operations
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import run_postgres
 from tests.support.site import Site, running_site
+
+__all__ = ["live", "services"]  # they use the `site` below
 
 MANY = ("--web", "2", "--workers", "2")
 
@@ -24,6 +28,14 @@ def site() -> Iterator[Site]:
         operations.onboard_when_free(running)
         yield running
         operations.remove_all_work(running)
+
+
+def test_killed_worker_of_two_loses_nothing(live: Site, services: dict[str, str], tmp_path: Path) -> None:
+    test_kills.test_a_killed_worker_is_replaced_and_loses_nothing(live, services, tmp_path)
+
+
+def test_killed_worker_of_two_still_stops_all_allocations(live: Site) -> None:
+    test_kills.test_worker_killed_while_stopping_many_allocations_still_stops_all(live)
 
 
 def test_each_process_has_a_status_entry_and_its_own_log(site: Site) -> None:

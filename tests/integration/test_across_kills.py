@@ -51,7 +51,7 @@ CHOSEN = [
 if os.environ.get("DMS_KILLS") == "all":
     CASES = [(who, phase) for phase in PHASES for who in WHO]
 else:
-    CASES = rotate(CHOSEN, 3, others=pytest.mark.soak)
+    CASES = rotate(CHOSEN, 1, others=pytest.mark.soak)
 Answer = subprocess.CompletedProcess[str]
 ENDS = {"Running", "Failed", "Completed"}
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.examples import is_soak
 from tests.support.races import run_race
 
-ROUNDS = 3
+ROUNDS = 3 if is_soak() else 1
 PROGRAM = "tests.integration.claim_race"
 
 

@@ -10,7 +10,7 @@ IMPORT_STATEMENT = re.compile(
     r"^ *(?:from (?:tests\b|\.)\S* import (?:\([^)]*|.*)|import tests\b.*)", re.MULTILINE
 )
 TEST_MODULE_OR_CONFTEST = re.compile(r"\b(?:test_\w+|conftest)\b")
-# This module shares no helper: it runs all tests of the other one again, on a site with several processes.
+# This module shares no helper: it runs tests of the other one again, on a site with several processes.
 ALLOWED_IMPORTS = {("tests/e2e/test_kills_of_many.py", "test_kills")}
 
 
