@@ -11,7 +11,8 @@ import pytest
 
 from tests.support.examples import is_soak
 from tests.support.live.operations import get_process
-from tests.support.multisite.daily_work import run_daily_work, usual_patience
+from tests.support.multisite.daily_work import CHORES, run_daily_work, usual_patience
+from tests.support.rotation import choose_cases
 from tests.support.testbed import create_testbed
 from workers.executors.process import cgroups
 
@@ -31,4 +32,7 @@ def test_two_sites_with_a_tenth_of_a_core_each_finish_everything(tmp_path):
                 with suppress(ProcessLookupError):  # a short helper
                     for file in group.procs_files:
                         Path(file).write_text(str(one.pid))
-        run_daily_work(bed.sites, tmp_path, task_count=18 if is_soak() else 4)
+        if is_soak():
+            run_daily_work(bed.sites, tmp_path, task_count=18)
+        else:
+            run_daily_work(bed.sites, tmp_path, task_count=2, chores=choose_cases(CHORES, 1))

@@ -25,6 +25,7 @@ SCHEDULED = "SELECT id FROM deployments_deployment WHERE name = 'often' AND stat
 CLIENT = (
     "SELECT status FROM deployments_allocation WHERE name = 'client' AND status IN ('completed', 'failed')"
 )
+CHORES = ("update", "network", "move", "schedule")
 VOLUME = [{"type": "local", "src": "rows", "mount_destination": "/data"}]
 
 
@@ -37,8 +38,11 @@ def wait_patiently(look, what):
     return wait_for(look, what=what, timeout_s=WAIT_S, every_s=5)
 
 
-def run_daily_work(sites, folder, task_count):
-    """Tasks, an update with two copies, a move, a schedule and a backup. `sites` name the real engines."""
+def run_daily_work(sites, folder, task_count, chores=CHORES):
+    """Run tasks, and then the chores. `sites` name the real engines.
+
+    The chores are an update with two copies, a request over a private network, a move with a backup, and a schedule.
+    """
     home, provider = sites
     home.ask("/dms/backup/set", Address=str(folder / "repository"), Schedule="")
     before = [get_held_resources(site) for site in sites]
@@ -60,48 +64,59 @@ def run_daily_work(sites, folder, task_count):
             deploy(home, on(sites[n % 2], make_ensemble("true", kind="task"))) for n in range(task_count)
         ]
         wait_patiently(lambda: ended(tasks), "the end of the tasks")
+        expected_starts = dict.fromkeys(tasks, 1)
+        running, stopped, moved = [], [], None
 
-        web = on(provider, make_ensemble(SERVES, replicas=2))
-        key = typed("deploy", "--name", "web", "--wait", tree=web)["id"]
-        newer = on(provider, make_ensemble(f"echo newer; {SERVES}", replicas=2))
-        assert typed("apply", "--name", key, "--yes", "--wait", tree=newer)["update"]["state"] == "done"
+        if "update" in chores:
+            web = on(provider, make_ensemble(SERVES, replicas=2))
+            key = typed("deploy", "--name", "web", "--wait", tree=web)["id"]
+            newer = on(provider, make_ensemble(f"echo newer; {SERVES}", replicas=2))
+            assert typed("apply", "--name", key, "--yes", "--wait", tree=newer)["update"]["state"] == "done"
+            expected_starts[key] = 4
+            running.append(key)
 
-        tree = on(provider, make_ensemble("echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"))
-        client = make_ensemble(
-            "timeout 20 wget -q -O- http://one:8080/", kind="task", wait_for={"one": "healthy"}
-        )
-        tree["allocations"]["client"] = client["allocations"]["one"]
-        tree["nodes"]["home"] = {"allocations": ["client"], "peer": home.document["peer_id"]}
-        apart = typed("deploy", "--name", "apart", "--wait", tree=tree)["id"]
-        first = wait_patiently(
-            lambda: query_column(home, CLIENT), "the first request over the private network"
-        )
-        assert first == ["completed"], home.json("show", apart)
-        call(home, "shutdown", ID=apart)
+        if "network" in chores:
+            tree = on(provider, make_ensemble("echo hello >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"))
+            client = make_ensemble(
+                "timeout 20 wget -q -O- http://one:8080/", kind="task", wait_for={"one": "healthy"}
+            )
+            tree["allocations"]["client"] = client["allocations"]["one"]
+            tree["nodes"]["home"] = {"allocations": ["client"], "peer": home.document["peer_id"]}
+            apart = typed("deploy", "--name", "apart", "--wait", tree=tree)["id"]
+            first = wait_patiently(
+                lambda: query_column(home, CLIENT), "the first request over the private network"
+            )
+            assert first == ["completed"], home.json("show", apart)
+            call(home, "shutdown", ID=apart)
+            stopped.append(apart)
 
-        db = on(home, make_ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))
-        moved = typed("deploy", "--name", "db", "--wait", tree=db)["id"]
-        typed("move", "--yes", moved, "--to", provider.document["peer_id"], "--wait")
-        (rows,) = provider.home.glob("work/volumes/*/rows*/rows")
-        wait_patiently(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
-        typed("volumes", "backup", "rows", "--wait")
+        if "move" in chores:
+            db = on(home, make_ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))
+            moved = typed("deploy", "--name", "db", "--wait", tree=db)["id"]
+            typed("move", "--yes", moved, "--to", provider.document["peer_id"], "--wait")
+            (rows,) = provider.home.glob("work/volumes/*/rows*/rows")
+            wait_patiently(lambda: rows.read_text() == "started\n" * 2, "the row of each start")
+            typed("volumes", "backup", "rows", "--wait")
+            expected_starts[moved] = 2
+            running.append(moved)
 
-        typed(
-            "deploy",
-            "--name",
-            "often",
-            tree=on(home, make_ensemble("true", kind="task")) | {"schedule": "every 1m"},
-        )
-        wait_patiently(lambda: query_column(home, SCHEDULED), "a scheduled run")
-        typed("schedules", "delete", "often")
-        for one in (key, moved):
-            call(home, "shutdown", ID=one)
-        wait_patiently(lambda: ended([key, moved, apart]), "the end of the services")
+        if "schedule" in chores:
+            typed(
+                "deploy",
+                "--name",
+                "often",
+                tree=on(home, make_ensemble("true", kind="task")) | {"schedule": "every 1m"},
+            )
+            wait_patiently(lambda: query_column(home, SCHEDULED), "a scheduled run")
+            typed("schedules", "delete", "often")
+        for service in running:
+            call(home, "shutdown", ID=service)
+        wait_patiently(lambda: ended(running + stopped), "the end of the services")
         runs = [run for history in histories for run in history()]
 
     starts = Counter(run.allocation.partition("_")[0] for run in runs)
-    assert [starts[one] for one in (*tasks, key, moved)] == [1] * len(tasks) + [4, 2]
-    assert find_overlapping_runs(run for run in runs if run.allocation.startswith(moved)) == []
+    assert {key: starts[key] for key in expected_starts} == expected_starts
+    assert find_overlapping_runs(run for run in runs if moved and run.allocation.startswith(moved)) == []
     for site in sites:
         said = query_column(
             site, "SELECT text FROM deployments_deploymentevent UNION SELECT title FROM node_notice"
