@@ -58,21 +58,19 @@ def test_long_random_walk_keeps_the_invariants(tmp_path: Path, seed: int, steps:
     walk(tmp_path, seed, steps)
 
 
-def test_job_reads_only_the_data_of_the_intended_owner(tmp_path: Path) -> None:
+def test_jobs_read_the_intended_data_and_containers_keep_their_files(tmp_path: Path) -> None:
+    """The steps of `namesakes` and `pauses`, which a walk may never draw."""
     with two_sites(tmp_path) as sites:
         walker = Walker(sites, 0)
         for take in (namesakes.schedule_with_equal_dataset_names, namesakes.chain_with_equal_job_names):
             take(walker, walker.people[0])
             walker.check()
 
-
-@pytest.mark.parametrize(
-    ("node", "take"), [(OWN, pauses.change_a_secret), (PROVIDER, pauses.drain_for_a_while)]
-)
-def test_container_keeps_its_files_over_a_secret_change_or_a_drain(tmp_path, node, take):
-    with two_sites(tmp_path) as sites:
-        walker = Walker(sites, 0)
-        owner = walker.people[0]
-        assert bring_up(walker, owner, owner, new_version(walker, owner, node), "apply", "--wait")
-        take(walker, owner)
-        walker.check()
+        ann, bob, _ = walker.people
+        for owner, node, pause in (
+            (ann, OWN, pauses.change_a_secret),
+            (bob, PROVIDER, pauses.drain_for_a_while),
+        ):
+            assert bring_up(walker, owner, owner, new_version(walker, owner, node), "apply", "--wait")
+            pause(walker, owner)
+            walker.check()
