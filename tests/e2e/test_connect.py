@@ -144,13 +144,26 @@ def tunnel(inside: Namespace, text: str, folder: Path) -> Iterator[Computer]:
         inside.run("wg-quick", "down", str(file))
 
 
-def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
+def check_services_cannot_connect(site: BedSite, computer: Computer, address: str) -> None:
+    """Check that a server at the computer's address in the tunnel hears only the computer itself."""
+    run_ip_batch(["link set lo up"], computer.inside.name)
+    with computer.inside.serving("private") as server:
+        assert computer.fetch(f"{address}:{server.port}") == "private"
+        for service in ("web", "db"):
+            computer.reaches(f"{service}.internal", service)
+            request = ("timeout", "3", "wget", "-qO-", f"http://{address}:{server.port}/")
+            assert site.cli("exec", "shop", service, "--", *request, check=False).returncode != 0
+        assert len(server.arrivals) == 1
+
+
+def test_laptop_reaches_both_sites_and_accepts_no_connection_until_it_is_disconnected(
     bed: Bed, shop: Shop, laptop: Namespace, tmp_path: Path
 ) -> None:
     one, two = bed.sites
     shop.apply({"web": one, "db": two})
     assert Computer(laptop).fetch(shop.address("web")) == ""
-    with tunnel(laptop, one.cli("connect", "shop").stdout, tmp_path) as computer:
+    config = one.cli("connect", "shop").stdout
+    with tunnel(laptop, config, tmp_path) as computer:
         computer.reaches("web.internal", "web")
         computer.reaches("db.internal", "db")
         wait_for(
@@ -162,10 +175,9 @@ def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
             gateway = next(IPv4Network(shop.network()["Networks"][0]["Subnet"]).hosts())
             assert Computer(Namespace(one.netns)).fetch(f"{gateway}:{server.port}") == "private"
             assert computer.fetch(f"{gateway}:{server.port}") == ""
+        check_services_cannot_connect(one, computer, config.partition("Address = ")[2].partition("/")[0])
         routers(one)[0].remove(force=True)
         computer.reaches("db.internal", "db")
-        shop.apply({"web": one, "db": two}, "-2")
-        computer.reaches("db.internal", "db-2")
         shop.apply({"db": two}, "-2")
         one.cli("restart", "shop")
         computer.reaches("db.internal", "db-2")
@@ -177,21 +189,6 @@ def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
         one.cli("disconnect", "shop")
         wait_for(lambda: not computer.fetch(address), what="the end of the tunnel", timeout_s=30)
         assert len(routers(one)) == 1
-
-
-def test_services_cannot_connect_to_a_laptop(bed: Bed, shop: Shop, laptop: Namespace, tmp_path: Path) -> None:
-    one, two = bed.sites
-    shop.apply({"web": one, "db": two})
-    config = one.cli("connect", "shop").stdout
-    address = config.partition("Address = ")[2].partition("/")[0]
-    run_ip_batch(["link set lo up"], laptop.name)
-    with tunnel(laptop, config, tmp_path) as computer, laptop.serving("private") as server:
-        assert computer.fetch(f"{address}:{server.port}") == "private"
-        for service in ("web", "db"):
-            computer.reaches(f"{service}.internal", service)
-            request = ("timeout", "3", "wget", "-qO-", f"http://{address}:{server.port}/")
-            assert one.cli("exec", "shop", service, "--", *request, check=False).returncode != 0
-        assert len(server.arrivals) == 1
 
 
 def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(

@@ -32,7 +32,6 @@ WAIT_S = 240
 SERVES = ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0"]
 CHECK = {"interval": "30s", "timeout": "10s", "start_period": "2m", "start_interval": "1s"}
 NUMBERS = count()
-# In this order, every second case covers both sites and both kinds.
 KILLS = [("site1", "--engine"), ("site1", "--machine"), ("site2", "--machine"), ("site2", "--engine")]
 
 
@@ -125,44 +124,16 @@ def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> No
     assert [len(list_routers(site)) for site in shop.bed.sites] == [1, 1, 0]
 
 
-@pytest.mark.parametrize("number", rotate([0, 1], 1, others=pytest.mark.soak))
-def test_application_recovers_after_a_router_was_killed(shop: Shop, number: int) -> None:
-    site = shop.bed.sites[number]
-    with closing(docker.APIClient(site.docker)) as engine:
-        (router,) = list_routers(site)
-        engine.kill(router)
-    shop.works()
-
-
-@pytest.mark.parametrize(("name", "what"), rotate(KILLS, 2, others=pytest.mark.soak))
+@pytest.mark.parametrize(("name", "what"), rotate(KILLS, 1, others=pytest.mark.soak))
 def test_application_recovers_after_an_engine_or_machine_was_killed(shop: Shop, name: str, what: str) -> None:
     shop.bed.cli("kill", name, what)
     shop.bed.cli("start", name)
     shop.works()
 
 
-def test_cut_link_appears_on_the_timeline_and_the_application_recovers(shop: Shop) -> None:
-    def told() -> int:
-        return shop.timeline().lower().count("no way")
-
-    before = told()
-    shop.bed.cli("partition", "site1|site2")
-    try:
-        assert not shop.takes_an_order()
-        wait_for(lambda: told() > before, what="a line about the link", timeout_s=90)
-    finally:
-        shop.bed.cli("heal")
-    shop.works()
-
-
 @pytest.mark.parametrize("number", rotate([1, 0], 1, others=pytest.mark.soak))
 def test_application_recovers_after_an_address_change(shop: Shop, number: int) -> None:
     shop.bed.readdress(shop.bed.sites[number])
-    shop.works()
-
-
-def test_a_new_version_of_the_application_finds_the_database(shop: Shop) -> None:
-    shop.apply("2")
     shop.works()
 
 

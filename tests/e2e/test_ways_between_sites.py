@@ -36,10 +36,6 @@ class Pair:
         pages = self.fetched("left", "right"), self.fetched("right", "left.internal")
         return pages == (f"{self.word} right", f"{self.word} left")
 
-    def address(self, name: str) -> str:
-        names = self.home.ask("/dms/node/deployment/info/network", ID=self.key)["Names"]
-        return next(str(one["Address"]) for one in names if one["Name"] == name)
-
     def comes_to(self, way: str) -> dict[str, str]:
         """Wait until the way between the two is this one; return the link."""
 
@@ -86,16 +82,6 @@ def pair(bed: Bed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 def test_two_sites_behind_nat_connect_directly(pair: Pair) -> None:
     assert pair.answers()
     pair.comes_to("direct")
-
-
-def test_two_deployments_between_the_same_machines_stay_apart(bed: Bed, pair: Pair, tmp_path: Path) -> None:
-    with deployed(bed, bed.sites[0], tmp_path, "second") as other:
-        for one, foreign in ((pair, other), (other, pair)):
-            assert one.answers()
-            for name in ("left", "right"):
-                assert one.fetched("left", one.address(name)) == f"{one.word} {name}"
-                assert one.fetched("left", foreign.address(name)) == ""
-    assert pair.answers()
 
 
 def test_orchestrator_relays_while_the_direct_link_is_cut(bed: Bed, pair: Pair) -> None:

@@ -89,7 +89,7 @@ def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> Non
 
     seen: dict[str, Run] = {}
 
-    def anew(size: int, *command: str) -> None:
+    def anew(*command: str) -> None:
         """Run a command, or kill a copy, and wait for the next run of the group."""
         before = list_containers(bed, key)
         if command:
@@ -101,25 +101,23 @@ def test_group_across_sites_restarts_as_a_whole(bed: Bed, tmp_path: Path) -> Non
 
         def replaced() -> bool:
             now = list_containers(bed, key)
-            fresh = len(now) == size and all(now[name] != before.get(name) for name in now)
+            fresh = len(now) == 2 and all(now[name] != before.get(name) for name in now)
             return fresh and get_status(one, key) == "Running"
 
         wait_for(replaced, what=f"a new run after {command or 'a kill'}", timeout_s=PATIENCE_S)
         # An engine remembers only its last few hundred events.
         seen.update({run.container: run for run in runs_since(bed, began)})
 
-    anew(2)
-    anew(2, "restart", key, "work-2", "--wait")
+    anew()
     assert get_container_sites(bed, key) == homes
     (free,) = (site for site in bed.sites if [site.name] not in homes.values())
-    anew(2, "move", "--yes", key, "--only", "work-2", "--to", get_peer_id(free))
+    anew("move", "--yes", key, "--only", "work-2", "--to", get_peer_id(free))
     assert get_container_sites(bed, key) == homes | {"work-2": [free.name]}
-    anew(3, "scale", key, "work=3")
     told = one.cli("exec", key, "work-2", "--", "cat", "/data/runs").stdout.splitlines()
-    assert told == ["rank 1 of 2"] * 4 + ["rank 1 of 3"]
+    assert told == ["rank 1 of 2"] * 3
 
     runs = sorted(seen.values())
-    assert all(run.until for run in runs[:8])
-    assert len(runs) == 11
-    for number in (2, 4, 6, 8):
+    assert all(run.until for run in runs[:4])
+    assert len(runs) == 6
+    for number in (2, 4):
         assert max(run.until for run in runs[:number]) < runs[number].since

@@ -201,9 +201,9 @@ def test_relayed_pair_returns_to_the_direct_path_when_it_recovers(tmp_path):
         assert fetch_word(left.inside, right.address) == "right"
 
 
-def test_router_accepts_self_contradictory_plans(tmp_path):
+def test_router_accepts_self_contradictory_plans(two, tmp_path):
     subnets = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
-    with create_machines("") as made, create_mesh(made.machines, tmp_path, subnets) as network:
+    with create_mesh([two.machines[0]], tmp_path, subnets) as network:
         (side,) = network.sides
         guest = network.guest(side, "own")
         sound = network.plan()

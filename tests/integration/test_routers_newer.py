@@ -20,7 +20,7 @@ from workers.images import base
 from workers.network.names import routes
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def machines() -> Iterator[list[SimpleNamespace]]:
     require("testbed")
     names = require("docker_28"), require("podman")

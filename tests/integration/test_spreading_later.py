@@ -18,6 +18,12 @@ from tests.support.testbed import Bed, BedSite
 pytestmark = pytest.mark.timeout(600)
 PAGE = "mkdir /tmp/w; hostname > /tmp/w/index.html; exec httpd -f -p 8080 -h /tmp/w"
 SERVER = WEB | {"execution": {"type": "docker", "image": "dms.local/base:1", "cmd": ["sh", "-c", PAGE]}}
+# It serves its page only if its first and only request to `web` is answered.
+DEPENDENT_SERVER = WEB | {
+    "execution": SERVER["execution"]
+    | {"cmd": ["sh", "-c", f"timeout 20 wget -qO /dev/null http://web.internal:8080/ || exit; {PAGE}"]},
+    "wait_for": {"web": "started"},
+}
 
 
 def apply(site: BedSite, folder: Path, **placed: tuple[BedSite, dict[str, Any]]) -> str:
@@ -57,7 +63,7 @@ def test_a_deployment_spreads_and_shrinks_without_new_containers(
     first = containers(one, "dms.allocation")
     assert containers(one, "dms.executor=router") == []
 
-    apply(one, tmp_path, web=(one, SERVER), db=(two, SERVER))
+    apply(one, tmp_path, web=(one, SERVER), db=(two, DEPENDENT_SERVER))
     wait_for(lambda: page(one, "web", "http://db:8080/") == "db", what="the page of db")
     assert page(one, "db", "http://web.internal:8080/") == "web"
 
