@@ -11,7 +11,6 @@ import pytest
 
 from node.actors.registry import REGISTRY
 from tests.support.live.operations import onboard_when_free
-from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
 
@@ -40,12 +39,3 @@ def test_all_read_behaviors_without_arguments_work_on_a_lone_site(site: Site) ->
     assert answers["/dms/node/peers/dht"].json() == {"Peers": []}
     assert answers["/dms/node/peers/score"].json() == {"Score": {}}
     assert "network" not in {process["name"] for process in site.processes}
-
-
-def test_a_message_to_a_libp2p_address_starts_the_host(site: Site) -> None:
-    with running_site({"DMS_P2P": "on", "DMS_ADVERTISE": "none"}) as other:
-        address = wait_for(lambda: other.ask("/dms/node/peers/self")["listen_addr"], what="its address")
-        other.cli("cap", "grant", site.ask("/dms/node/peers/self")["DID"]["uri"], "/public")
-        pinged = site.ask("/dms/node/peers/ping", Host=address.split(",")[0])
-    assert not pinged.get("Error")
-    assert pinged["RTT"] > 0

@@ -11,6 +11,7 @@ from dmsweb.client import Client
 from tests.support.live.result_copies import IMAGE, TRAINING, list_copies, wait_for_copies
 from tests.support.live.timers import COPY_TIMERS
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -21,7 +22,7 @@ SETTINGS = {
 }
 
 
-@pytest.fixture(scope="module", params=SETTINGS)
+@pytest.fixture(scope="module", params=rotate(list(SETTINGS), 1, others=pytest.mark.soak))
 def sites(request):
     """A site and its lender. With libp2p, the site announces only a port that takes no connection."""
     require("docker")

@@ -38,6 +38,7 @@ from tests.support.live.operations import (
     wait_for_status,
 )
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 
@@ -68,7 +69,7 @@ def sites() -> Iterator[tuple[Site, Site]]:
         yield asking, providing
 
 
-@pytest.fixture(scope="module", params=["process", "docker"])
+@pytest.fixture(scope="module", params=rotate(["process", "docker"], 1, others=pytest.mark.soak))
 def ticking(request: pytest.FixtureRequest, sites: tuple[Site, Site]) -> Iterator[str]:
     """A service that writes for ever, on the other site."""
     asking, _ = sites

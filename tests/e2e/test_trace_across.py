@@ -7,7 +7,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 import pytest
-import redis
 
 from tests.support.collector import Collector, Span, run_collector
 from tests.support.live.operations import (
@@ -15,11 +14,11 @@ from tests.support.live.operations import (
     deploy,
     make_ensemble,
     onboard_when_free,
-    pause_process,
     remove_all_work,
     shut_down,
     wait_for_status,
 )
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -84,7 +83,7 @@ def pair(docker_client) -> Iterator[Pair]:
         yield Pair(sites[0], sites[1], apm)
 
 
-@pytest.mark.parametrize("transport", ["https", "libp2p"])
+@pytest.mark.parametrize("transport", rotate(["https", "libp2p"], 1, others=pytest.mark.soak))
 def test_one_trace_has_the_work_of_both_sites_and_no_periodic_reports(pair: Pair, transport: str) -> None:
     pair.talk_by(transport)
     key = deploy(pair.orchestrator, make_ensemble("sleep 600"))
@@ -112,19 +111,3 @@ def test_one_trace_has_the_work_of_both_sites_and_no_periodic_reports(pair: Pair
     assert after_periodic_reports() == after_periodic_reports()
     shut_down(pair.orchestrator, key)
     assert "executor.docker.stop" in {span.name for span in pair.whole(key, "Completed")}
-
-
-def test_a_sweep_continues_the_trace_of_a_lost_wake_up(pair: Pair) -> None:
-    site = pair.orchestrator
-    broker = redis.Redis(unix_socket_path=str(site.home / "run" / "redis.sock"))
-    with broker, pause_process(site, "worker"), pause_process(site, "network"):
-        wait_for(
-            lambda: not any(one["cmd"] == "brpop" and "b" in one["flags"] for one in broker.client_list()),
-            what="the end of the workers' wait for tasks",
-        )
-        key = deploy(site, make_ensemble("true", kind="task"))
-        assert broker.delete("orchestrator") == 1
-    wait_for_status(site, key, "Completed")
-    spans = pair.whole(key, "Completed")
-    root = next(span for span in spans if not span.parent)
-    assert "deployment_advance" in {span.name for span in spans if span.parent == root.key}

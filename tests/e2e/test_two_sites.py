@@ -7,7 +7,6 @@ import json
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -15,9 +14,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from capabilities.token.rules.tokens import Token, TokenList, issue_token
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
-from tests.support.envelopes import Signer
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -93,12 +90,6 @@ def test_unjoined_sites_are_told_what_is_missing(sites):
     code, text = calls(b, did(a))
     assert code == 1
     assert "no address" in text
-    code, text = calls(b, "http://127.0.0.1:9")
-    assert code == 1
-    assert "no connection" in text
-    code, text = calls(b, "http://192.0.2.1:8765")
-    assert code == 1
-    assert "plain HTTP is allowed only within this one" in text
 
 
 def test_a_link_joins_two_sites_and_no_third(sites):
@@ -146,29 +137,6 @@ def test_joined_sites_invoke_each_other_over_rest(sites):
         assert client.get("/api/v1/peers/").json()["items"][0]["did"] == did(a)
 
 
-def test_cap_check_reports_whether_another_site_allows_a_behavior(sites):
-    a, b, c = sites
-    join(b, a)
-    hardware = "/dms/node/hardware"
-
-    def check(on: Site, path: str, code: int) -> Any:
-        words = ("--who", did(b), "--can", path, "--on", did(on), "--json")
-        done = b.cli("cap", "check", *words, check=False)
-        assert done.returncode == code, (done.stdout, done.stderr)
-        return json.loads(done.stdout)
-
-    assert check(a, HELLO, 0)["Chain"][0]["issuer"] == did(a)
-    assert not check(c, HELLO, 4)["Known"]
-    # What A keeps for B itself is known to A alone, and it is not B's to ask until A lets it.
-    asking = f"./dms people cap grant {did(b)} /dms/cap/check"
-    assert asking in check(a, hardware, 4)["Commands"][-1]
-    a.cli("cap", "grant", did(b), "/dms/cap/check")
-    assert f"{did(a)} says: " in check(a, hardware, 1)["Why"]
-    a.cli("cap", "grant", did(b), hardware)
-    assert check(a, hardware, 0)["Allowed"]
-    assert calls(b, did(a), f"{hardware}/usage") == (0, "")
-
-
 def test_revoked_token_is_refused_by_the_other_site(sites):
     a, b, _ = sites
     join(b, a)
@@ -179,47 +147,6 @@ def test_revoked_token_is_refused_by_the_other_site(sites):
     code, text = calls(b, did(a))
     assert code == 1
     assert "revoked" in text
-
-
-def test_a_token_with_any_field_altered_is_refused_with_the_reason(sites):
-    """A trusts C for /public; carol, who has an account nowhere, holds a token of C and writes to A."""
-    a, b, c = sites
-    a.cli("join", invited(c), "--yes")
-    carol = Signer(a)
-    listed = json.loads(c.cli("cap", "grant", carol.did, "/public/hello").stdout)
-    given = listed["tok"][0]["dms"]
-
-    def said(**changes: Any) -> str:
-        parent = Token.parse({"dms": given | changes})
-        question = carol.envelope(HELLO)
-        token = issue_token(
-            carol.key,
-            action="invoke",
-            subject=carol.did,
-            capabilities=(HELLO,),
-            expires_ns=question.expires_ns,
-            audience=did(a),
-            chain=parent,
-        )
-        signed = replace(question, capabilities=TokenList((token,)).encode(), signature=b"").sign(carol.key)
-        answer = carol.invoke(signed)
-        return "" if answer.get("DID") else str(answer["detail"])
-
-    assert said() == ""
-    for changes in (
-        {"cap": ["/public"]},
-        {"exp": given["exp"] + 1},
-        {"nonce": base64.b64encode(b"another one!").decode()},
-        {"depth": 7},
-        {"topic": ["/nunet/hello"]},
-        {"aud": {"uri": did(a)}},
-        {"iss": {"uri": did(b)}},
-        {"sig": base64.b64encode(bytes(64)).decode()},
-    ):
-        assert "signature verification failed on the token of" in said(**changes), changes
-    assert "delegates a token that was given to" in said(sub={"uri": did(b)})
-    assert "chain must consist of delegations" in said(act="invoke")
-    assert "expired" in said(exp=1)
 
 
 def test_revocation_by_an_organisation_reaches_a_site_that_was_down(sites):

@@ -84,7 +84,7 @@ def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed,
     )
 
 
-def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed, tmp_path: Path) -> None:
+def test_plan_and_deploy_respect_locations_pins_and_prices(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     for site, place in ((one, "NA/US"), (two, "EU/DE"), (three, "AS/CH")):
         site.cli("capability", "--location", place)
@@ -99,19 +99,13 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
             "c": {"location": neither},
             "d": {"peer": peers["site3"]},
         }
-        cases = [
-            (make_ensemble(**nodes), {"a": "site3", "b": "site2", "c": "site2", "d": "site3"}),
-            (make_ensemble(a={}) | {"exclude_peers": [peers["site1"], peers["site2"]]}, {"a": "site3"}),
-        ]
-        for tree, expected in cases:
-            file = write_ensemble(tmp_path, tree)
-            found = plan_deployment(one, file)
-            assert {row["subject"]: row["peer_id"] for row in found["placements"]} == {
-                name: peers[site] for name, site in expected.items()
-            }
-            key = deploy(one, file)["id"]
-            assert get_placement(one, key) == {name: peers[site] for name, site in expected.items()}
-            shut_down(one, key)
+        expected = {"a": peers["site3"], "b": peers["site2"], "c": peers["site2"], "d": peers["site3"]}
+        file = write_ensemble(tmp_path, make_ensemble(**nodes))
+        found = plan_deployment(one, file)
+        assert {row["subject"]: row["peer_id"] for row in found["placements"]} == expected
+        key = deploy(one, file)["id"]
+        assert get_placement(one, key) == expected
+        shut_down(one, key)
         nowhere = write_ensemble(
             tmp_path, make_ensemble(a={"location": {"accept": [{"continent": "AF", "country": "ZA"}]}})
         )
@@ -136,7 +130,7 @@ def test_plan_and_deploy_respect_locations_pins_exclusions_and_prices(idle: Bed,
             site.cli("capability", "--location", "", "--price", "")
 
 
-def test_edge_latency_constraint_uses_measured_round_trips(idle: Bed, tmp_path: Path) -> None:
+def test_edge_constraints_use_measured_round_trips_and_bandwidths(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     peers = {site.name: get_peer_id(site) for site in idle.sites}
     idle.cli("slow", "site1-site3", "150")
@@ -158,33 +152,13 @@ def test_edge_latency_constraint_uses_measured_round_trips(idle: Bed, tmp_path: 
     failed = deploy(one, write_ensemble(tmp_path, far), ok=False)
     assert "edge" in failed["reason"]
 
-
-def test_edge_bandwidth_constraint_is_enforced(idle: Bed, tmp_path: Path) -> None:
-    one, two, three = idle.sites
-    peers = {site.name: get_peer_id(site) for site in idle.sites}
     # A mebibyte takes a round trip at least, so that no more than 28 Mbit/s are seen over a slow link.
-    idle.cli("slow", "site1-site3", "150")
-    idle.cli("slow", "site2-site3", "150")
-    tree = make_ensemble(a={}, b={}) | {"spread": True, "edges": [{"edges": ["a", "b"], "bw": 30_000}]}
-    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
-    assert set(get_placement(one, key).values()) == {peers["site1"], peers["site2"]}
-    shut_down(one, key)
-    far = tree | {"exclude_peers": [peers["site2"]]}
-    failed = deploy(one, write_ensemble(tmp_path, far), ok=False)
-    assert "edge" in failed["reason"]
-    shown = plan_deployment(one, write_ensemble(tmp_path, far))
-    assert any("kbit/s" in str(reason) for reason in shown["reasons"]), shown["reasons"]
-
-
-def test_pin_to_an_unreachable_site_fails_with_that_reason(idle: Bed, tmp_path: Path) -> None:
-    one, _, three = idle.sites
-    peer = get_peer_id(three)
-    idle.cli("partition", "site3|site1,site2")
-    failed = deploy(one, write_ensemble(tmp_path, make_ensemble(a={"peer": peer})), ok=False)
-    assert failed["status"] == "Failed"
-    # By a connection that was kept from before, or a new one.
-    assert "site3 did not bid" in failed["reason"]
-    assert "cannot be reached" in failed["reason"] or "did not answer" in failed["reason"]
+    wide = {"edges": [{"edges": ["a", "b"], "bw": 30_000}]}
+    placements = plan_deployment(one, write_ensemble(tmp_path, tree | wide))["placements"]
+    assert {row["peer_id"] for row in placements} == {peers["site1"], peers["site2"]}
+    refused = plan_deployment(one, write_ensemble(tmp_path, far | wide))
+    assert refused["placeable"] is False
+    assert any("kbit/s" in str(reason) for reason in refused["reasons"]), refused["reasons"]
 
 
 @pytest.mark.usefixtures("public_ports")

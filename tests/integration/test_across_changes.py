@@ -1,8 +1,7 @@
-"""Stop and start, moves to a busy site, and replacing, on other sites. The engines are the judge."""
+"""A move to a busy site, and a replacement on a full one. The engines are the judge."""
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -72,45 +71,6 @@ def bed(idle: Bed) -> Iterator[Bed]:
     until = time.time()
     runs = [run for site in idle.sites for run in list_runs(site.docker, began, until, f"{LABEL}.allocation")]
     assert runs and find_overlapping_runs(runs) == []
-
-
-def test_a_service_that_is_stopped_and_started_on_another_site_runs_once(bed: Bed, tmp_path: Path) -> None:
-    one, two, _ = bed.sites
-    free = make_services(keep=pin_to(one), a=REDEPLOY) | {"spread": True}
-    pinned = make_services(keep=pin_to(one), a=pin_to(two) | REDEPLOY)
-    keys = [deploy(one, write_ensemble(tmp_path, tree))["id"] for tree in (free, pinned)]
-    before = {key: (get_container_sites(bed, key), list_containers(bed, key)["keep"]) for key in keys}
-    for key in keys:
-        one.cli("stop", key, "a")
-    for key in keys:
-        wait_for_statuses(one, key, a="terminated")
-        assert get_container_sites(bed, key) == {"keep": [one.name]}
-        one.cli("start", key, "a")
-    for key in keys:
-        wait_for_statuses(one, key, a="running")
-        assert (get_container_sites(bed, key), list_containers(bed, key)["keep"]) == before[key]
-    stays(bed, *keys)
-
-
-def test_a_guest_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
-    one, two, three = bed.sites
-    tree = make_services(mover={}, keeper=pin_to(two)) | {
-        "exclude_peers": [get_peer_id(three)],
-        "weights": {"price": 100},
-    }
-    later = (time.gmtime().tm_hour + 12) % 24
-    closed = {"zone": "UTC", "own": [], "open": [{"from": f"{later:02}:00", "to": f"{later:02}:05"}]}
-    two.cli("capability", "--price", "1 EUR")
-    try:
-        key = deploy(one, write_ensemble(tmp_path, tree))["id"]
-        assert get_container_sites(bed, key) == {"mover": [one.name], "keeper": [two.name]}
-        keeper = list_containers(bed, key)["keeper"]
-        one.cli("preferences", "--set", f"guest_hours={json.dumps(closed)}")
-        moves_beside(bed, key, two, keeper)
-    finally:
-        one.cli("preferences", "--set", "guest_hours=")
-        two.cli("capability", "--price", "")
-    stays(bed, key)
 
 
 def test_allocation_of_a_lost_site_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ from tests.support.multisite.deployments import (
     write_ensemble,
 )
 from tests.support.multisite.phases import make_pinned_ensemble, read_newest_deployment, wait_for_phase
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
@@ -35,7 +36,9 @@ def as_before(bed: Bed, before: list[Any]) -> None:
     )
 
 
-@pytest.mark.parametrize("phase", ["Preparing", "Committing", "Provisioning", "Running"])
+@pytest.mark.parametrize(
+    "phase", rotate(["Preparing", "Committing", "Provisioning", "Running"], 2, others=pytest.mark.soak)
+)
 def test_cancelling_in_any_phase_ends_the_deployment_and_leaves_nothing(
     idle: Bed, tmp_path: Path, phase: str
 ) -> None:
@@ -53,7 +56,7 @@ def test_cancelling_in_any_phase_ends_the_deployment_and_leaves_nothing(
     as_before(idle, before)
 
 
-@pytest.mark.parametrize("deadline_s", [0.3, 0.8, 4])
+@pytest.mark.parametrize("deadline_s", rotate([0.3, 0.8, 4], 1, others=pytest.mark.soak))
 def test_missed_deadline_fails_the_deployment_with_the_reason(
     idle: Bed, tmp_path: Path, deadline_s: float
 ) -> None:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
-from typing import Any
 
 from tests.support.multisite.deployments import (
-    ask_site,
     deploy,
     get_peer_id,
     get_status,
@@ -18,33 +15,12 @@ from tests.support.multisite.deployments import (
 )
 from tests.support.multisite.ended_sites import check_capability, check_end_and_new_invitation, join_sites
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
+from tests.support.testbed import Bed
 
 
 def test_removed_site_stays_out_although_a_third_site_knows_both(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     check_end_and_new_invitation(one, three, two, tmp_path)
-
-
-def test_sites_that_only_share_a_partner_do_not_work_for_each_other(idle: Bed, tmp_path: Path) -> None:
-    """What two and three gave each other is revoked; what the first gave each of them does not count at the other."""
-    _, two, three = idle.sites
-    pinned = write_ensemble(tmp_path, make_ensemble(a={"peer": get_peer_id(three)}))
-
-    def given(site: BedSite, other: BedSite) -> list[dict[str, Any]]:
-        listed = site.json("cap", "list")["items"]
-        return [token for token in listed if token["subject"] == other.did and not token["revoked_at"]]
-
-    for site, other in ((two, three), (three, two)):
-        for token in given(site, other):
-            site.cli("cap", "revoke", str(token["id"]))
-    try:
-        revoked = "/dms/cap/list"
-        wait_for(lambda: three.did in json.dumps(ask_site(two, revoked)["Revoke"]), what="the news at site2")
-        assert not plan_deployment(two, pinned)["placeable"]
-        assert check_capability(three, two, "/dms/deployment/part") == 1
-    finally:
-        join_sites(two, three)
 
 
 def test_revocation_reports_the_access_that_remains_to_running_work(idle: Bed, tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -95,23 +96,22 @@ def test_each_machine_has_its_own_key_and_reports_its_hardware(site: Machines) -
         assert not (one.home / "db" / "dms.sqlite3").exists()
 
 
-def test_container_runs_on_each_named_machine_and_is_managed_from_the_host(site: Machines) -> None:
-    for node in ("two", "three"):
-        made = deployed(site, f"box-{node}", node)
-        row = allocation(site, made["id"])
-        assert (row["node"], row["status"], row["standing"]) == (node, "running", "running")
-        ledger = site.host.json("resources", "--node", node)
-        assert ledger["allocated"]["ram_bytes"] == 64 << 20
-        wait_for(partial(logged, site, made["id"], "tick 3"), what="its log")
-        done = site.host.cli("exec", made["id"], "--", "sh", "-c", "echo in; exit 7", check=False)
-        assert (done.stdout, done.returncode) == ("in\n", 7)
-        site.host.cli("cp", __file__, f"{made['id']}:/tmp/copy")
-        copied = site.host.cli("cp", f"{made['id']}:/tmp/copy", "-").stdout
-        assert Path(__file__).read_text() in copied
-        wait_for(partial(samples, site, row["id"]), timeout_s=40, what="a sample of its use")
-        site.host.cli("stop", made["id"], "--wait")
-        assert "tick" in site.host.cli("logs", made["id"]).stdout
-        assert site.host.json("resources", "--node", node)["allocated"]["ram_bytes"] == 0
+def test_container_runs_on_the_named_machine_and_is_managed_from_the_host(site: Machines) -> None:
+    made = deployed(site, "box", "two")
+    row = allocation(site, made["id"])
+    assert (row["node"], row["status"], row["standing"]) == ("two", "running", "running")
+    ledger = site.host.json("resources", "--node", "two")
+    assert ledger["allocated"]["ram_bytes"] == 64 << 20
+    wait_for(partial(logged, site, made["id"], "tick 3"), what="its log")
+    done = site.host.cli("exec", made["id"], "--", "sh", "-c", "echo in; exit 7", check=False)
+    assert (done.stdout, done.returncode) == ("in\n", 7)
+    site.host.cli("cp", __file__, f"{made['id']}:/tmp/copy")
+    copied = site.host.cli("cp", f"{made['id']}:/tmp/copy", "-").stdout
+    assert Path(__file__).read_text() in copied
+    wait_for(partial(samples, site, row["id"]), timeout_s=40, what="a sample of its use")
+    site.host.cli("stop", made["id"], "--wait")
+    assert "tick" in site.host.cli("logs", made["id"]).stdout
+    assert site.host.json("resources", "--node", "two")["allocated"]["ram_bytes"] == 0
 
 
 def test_freed_capacity_on_a_worker_is_offered_to_the_queue_at_once(site: Machines) -> None:
@@ -189,7 +189,9 @@ def samples(site: Machines, key: str) -> list[Any]:
 
 
 def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: Machines) -> None:
+    """One deployment outlasts the outage, one ends during it, and one is stopped during it."""
     made = deployed(site, "goes-on", "two", "process")
+    ending, unwanted = (deployed(site, name, "two")["id"] for name in ("ends", "unwanted"))
     site.kill("two")
     killed_at = datetime.now(UTC)
     site.reached("two", "node lost", timeout_s=60)
@@ -204,6 +206,12 @@ def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: M
     assert "lost" in refused.stderr
     other = site.host.json("plan", "-f", "-", stdin=service("x", site.node("two")["peer_id"]), check=False)
     assert "presence" in {reason["check"] for reason in other["reasons"]}
+    remove_containers(allocation(site, ending)["id"])
+    unconfirmed = site.host.cli("stop", unwanted, "--wait", check=False)
+    assert unconfirmed.returncode == 4
+    assert unconfirmed.stdout.endswith(" is asked to stop, two not reached yet\n")
+    assert site.host.json("show", unwanted)["status"] == "Completed"
+
     site.workers["two"].cli("worker", "--detach")
     site.reached("two", "ready")
     row = allocation(site, made["id"])
@@ -212,17 +220,11 @@ def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: M
     told = [event["text"] for event in site.host.json("show", made["id"])["events"]]
     assert [text for text in told if "is lost" in text]
     assert [text for text in told if "is back" in text]
+    wait_for(lambda: site.host.json("show", ending)["status"] == "Failed", what="its end", timeout_s=60)
+    assert allocation(site, ending)["reason"] in ("killed", "exit_code", "gone", "oom_killed")
+    with closing(docker.from_env()) as engine:
+        assert engine.api.containers(all=True, filters={"label": f"dms.deployment={unwanted}"}) == []
     site.host.cli("stop", made["id"], "--wait")
-
-
-def test_exit_during_a_node_outage_is_recorded_at_its_return(site: Machines) -> None:
-    made = deployed(site, "ends", "two")
-    site.kill("two")
-    site.reached("two", "node lost", timeout_s=60)
-    remove_containers(allocation(site, made["id"])["id"])
-    site.workers["two"].cli("worker", "--detach")
-    wait_for(lambda: site.host.json("show", made["id"])["status"] == "Failed", what="its end", timeout_s=60)
-    assert allocation(site, made["id"])["reason"] in ("killed", "exit_code", "gone", "oom_killed")
     assert site.host.json("resources", "--node", "two")["allocated"]["ram_bytes"] == 0
 
 

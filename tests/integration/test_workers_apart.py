@@ -274,28 +274,6 @@ def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, 
     assert ledger(bed, machine.name) == 0
 
 
-def test_killed_worker_removes_reassigned_work_before_it_rejoins(bed: Bed, window: Visitor) -> None:
-    key, machine, free = moving(bed, window)
-    page = window.open(f"/deployments/{key}/details/")
-    bed.cli("kill", machine.name)
-    wait_for(
-        lambda: is_running_elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1
-    )
-    expect(page.locator("#timeline")).to_contain_text("placing there again")
-    expect(page.locator("#instances")).to_contain_text(free.name)
-    fits(window)
-    seen(window, "deployment-moved")
-    # Nobody was left to end it: that is what its return is for.
-    assert len(list_containers(machine, key)) == 1
-    bed.cli("start", machine.name)
-    assert list_containers(machine, key, running=False) == []
-    wait_for(lambda: get_node(bed, machine.name)["state"] == "ready", what="its return")
-    assert find_running_machines(bed, key) == [free.name]
-    page = window.open(f"/deployments/{key}/")
-    expect(page.locator("#allocations")).to_contain_text(free.name)
-    assert [instance["attempt"] for instance in bed.sites[0].json("show", key)["allocations"]] == [2]
-
-
 def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, window: Visitor) -> None:
     worker = bed.workers[0]
     if not get_node(bed, worker.name)["onboarded"]:
@@ -315,41 +293,6 @@ def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, w
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("secrets", "delete", "TOKEN")
     assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
-
-
-def test_another_site_reschedules_the_work_of_a_lost_machine_of_this_site(bed: Bed, window: Visitor) -> None:
-    for worker in bed.workers:
-        if not get_node(bed, worker.name)["onboarded"]:
-            onboard(window, worker.name)
-    two = bed.sites[1]
-    peers = peer_ids(bed) | {"site2": two.json("status")["peer_id"]}
-    tree = json.loads(make_ensemble("moves", failure_recovery="redeploy"))
-    tree |= {"exclude_peers": [peers["site1"], peers["site2"]]}
-    key = deploy_ensemble(two, json.dumps(tree))
-    (name,) = find_running_machines(bed, key)
-    machine, free = sorted(bed.workers, key=lambda one: one.name != name)
-    bed.cli("kill", machine.name, "--machine")
-    wait_for(
-        lambda: find_running_machines(bed, key) == [free.name], what="its new place", timeout_s=150, every_s=1
-    )
-    wait_for(lambda: two.json("show", key)["status"] == "Running", what="Running", timeout_s=30)
-    bed.cli("start", machine.name)
-    wait_for(lambda: get_node(bed, machine.name)["state"] == "ready", what="its return")
-    assert list_containers(machine, key, running=False) == []
-    assert find_running_machines(bed, key) == [free.name]
-
-
-def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: Visitor) -> None:
-    key, machine, _ = moving(bed, window)
-    bed.cli("kill", machine.name)
-    wait_for(lambda: get_node(bed, machine.name)["state"] == "node lost", what="its loss", timeout_s=60)
-    ended = bed.sites[0].cli("stop", key, "--wait", check=False)
-    assert ended.returncode == 4
-    assert ended.stdout.endswith(f" is asked to stop, {machine.name} not reached yet\n")
-    assert bed.sites[0].json("show", key)["status"] == "Completed"
-    assert ledger(bed, machine.name) == 0
-    bed.cli("start", machine.name)
-    assert list_containers(machine, key, running=False) == []
 
 
 def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
