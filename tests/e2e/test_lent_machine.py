@@ -25,12 +25,14 @@ from tests.support.multisite.deployments import (
 )
 from tests.support.namespaces import MOCK_PORT, Mock, Namespace
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(600)
 EVERYTHING = {"internet", "machine", "dashboard", "router", *BEYOND}
+KILL_OPTIONS = {"site": (), "engine": ("--engine",), "machine": ("--machine",)}
 
 
 @dataclass
@@ -50,7 +52,7 @@ class Lent:
     def owner(self) -> BedSite:
         return self.bed.sites[1]
 
-    def ensemble(self, folder: Path, script: str = "exec sleep 3600", **more: Any) -> str:
+    def ensemble(self, folder: Path, script: str = "trap exit TERM; sleep 3600 & wait", **more: Any) -> str:
         service = WEB | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", script]}}
         node = {"allocations": ["web"], "peer": get_peer_id(self.owner), "failure_recovery": "restart"}
         return write_ensemble(folder, {"allocations": {"web": service}, "nodes": {"one": node}, **more})
@@ -96,7 +98,7 @@ def work(lent: Lent, tmp_path: Path) -> Iterator[str]:
     shut_down(lent.guest, key)
 
 
-def test_a_guest_reaches_only_the_internet_and_the_owner_everything(
+def test_guest_reaches_only_the_internet_unless_the_owner_allows_more(
     lent: Lent, work: str, tmp_path: Path
 ) -> None:
     own = deploy(lent.owner, lent.ensemble(tmp_path))["id"]
@@ -104,9 +106,11 @@ def test_a_guest_reaches_only_the_internet_and_the_owner_everything(
     assert lent.reached(work) == {"internet"}
     shut_down(lent.owner, own)
 
+    asked = ("actor", "cmd", "/dms/firewall/set", "--dest", lent.owner.did)
+    done = lent.guest.cli(*asked, '{"For": "guests", "Reach": "everything"}', check=False)
+    assert done.returncode and "capability" in done.stderr, done.stderr
+    assert lent.reached(work) == {"internet"}
 
-def test_owner_allows_and_withdraws_addresses_for_a_running_guest(lent: Lent, work: str) -> None:
-    whom = ("--for", lent.guest.did)
     for command, places in (
         (("allow", BEYOND[0]), {"internet", BEYOND[0]}),
         (("withdraw", BEYOND[0]), {"internet"}),
@@ -114,7 +118,7 @@ def test_owner_allows_and_withdraws_addresses_for_a_running_guest(lent: Lent, wo
         (("reach", "everything"), EVERYTHING),
         (("reach", "usual"), {"internet"}),
     ):
-        lent.owner.cli("firewall", *command, *whom)
+        lent.owner.cli("firewall", *command, "--for", lent.guest.did)
         lent.comes_to_reach(work, places)
 
 
@@ -125,22 +129,15 @@ def test_egress_none_blocks_all_outgoing_traffic(lent: Lent, tmp_path: Path) -> 
         shut_down(site, key)
 
 
-def test_guest_cannot_change_the_firewall_rules(lent: Lent, work: str) -> None:
-    asked = ("actor", "cmd", "/dms/firewall/set", "--dest", lent.owner.did)
-    done = lent.guest.cli(*asked, '{"For": "guests", "Reach": "everything"}', check=False)
-    assert done.returncode and "capability" in done.stderr, done.stderr
-    assert lent.reached(work) == {"internet"}
-
-
-def test_no_packet_of_a_guest_reaches_the_lan_over_restarts(lent: Lent, tmp_path: Path) -> None:
+@pytest.mark.parametrize("victim", rotate(list(KILL_OPTIONS), 1, others=pytest.mark.soak))
+def test_no_packet_of_a_guest_reaches_the_lan_over_a_restart(lent: Lent, tmp_path: Path, victim: str) -> None:
     knocks = f"while :; do timeout 1 wget -qO- {lent.places['router']}; sleep 0.2; done 2>/dev/null"
     lent.lan.arrivals.clear()
     key = deploy(lent.guest, lent.ensemble(tmp_path, knocks))["id"]
-    for what in ((), ("--engine",), ("--machine",)):
-        lent.bed.cli("kill", lent.owner.name, *what)
-        lent.bed.cli("start", lent.owner.name)
-        wait_for(lambda: get_status(lent.guest, key) == "Running", what="Running", timeout_s=120)
-        lent.comes_to_reach(key, {"internet"})
+    lent.bed.cli("kill", lent.owner.name, *KILL_OPTIONS[victim])
+    lent.bed.cli("start", lent.owner.name)
+    wait_for(lambda: get_status(lent.guest, key) == "Running", what="Running", timeout_s=120)
+    lent.comes_to_reach(key, {"internet"})
     assert lent.lan.arrivals == []
     # The control: the same loop is seen as soon as the owner allows it.
     router = lent.places["router"].split("/")[2].partition(":")[0]

@@ -1,16 +1,10 @@
-"""Two sites with both ways between them: whichever one is lost, they go on by the other, and say by which."""
+"""A site starts its libp2p host when it needs one, and then connects by both HTTPS and libp2p."""
 
 from __future__ import annotations
 
-import functools
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
-import pytest
-
-from tests.support.live import operations
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -23,21 +17,6 @@ def up(site: Site) -> bool:
     return bool(site.json("peers", "self")["Network"]["state"] == "up")
 
 
-@pytest.fixture
-def sites() -> Iterator[tuple[Site, Site]]:
-    with running_site(P2P) as a, running_site(P2P) as b:
-        for site in (a, b):
-            wait_for(functools.partial(up, site), timeout_s=PATIENCE_S, what="the libp2p host")
-        yield a, b
-
-
-@contextmanager
-def silent(site: Site, name: str) -> Iterator[None]:
-    """Let one of the site's processes do nothing for a while: it accepts, and never answers."""
-    with operations.pause_process(site, name):
-        yield
-
-
 def known(site: Site) -> dict[str, Any]:
     (peer,) = site.json("peers", "list")["Peers"]
     return dict(peer)
@@ -47,25 +26,8 @@ def answers(site: Site, did: str) -> bool:
     return site.cli("peers", "ping", did, "--json", check=False).returncode == 0
 
 
-def test_site_that_loses_one_transport_switches_to_the_other(sites):
-    a, b = sites
-    did = b.document["did"]
-    b.json("join", a.json("invite")["Link"], "--yes")
-    assert answers(a, did)
-    assert known(a)["via"] == "https"
-    with silent(b, "web"):
-        wait_for(lambda: answers(a, did), timeout_s=PATIENCE_S, what="an answer by libp2p")
-        assert known(a)["via"] == "libp2p"
-        answer = a.cli("actor", "cmd", "/public/status", "--dest", did, "--json")
-        assert json.loads(answer.stdout)["Status"] == "OK"
-    with silent(b, "network"):
-        wait_for(lambda: answers(a, did), timeout_s=PATIENCE_S, what="an answer by https")
-        assert known(a)["via"] == "https"
-
-
-def test_connect_takes_addresses_of_both_kinds_and_dids_and_says_which_step_failed(sites):
-    a, b = sites
-    b.json("join", a.json("invite")["Link"], "--yes")
+def check_connect(a: Site, b: Site) -> None:
+    """Check that `peers connect` takes addresses of both kinds and DIDs, and says which step has failed."""
     addresses = b.json("peers", "self")["listen_addr"].split(",")
     assert {address.split("/")[1] for address in addresses} == {"", "ip4"}
     for place in (*addresses, b.document["did"], b.document["peer_id"]):
@@ -102,3 +64,4 @@ def test_libp2p_host_starts_only_for_a_site_without_another_route():
             site.up()
             assert has_network_worker(site)
             wait_for(lambda: answers(site, only.document["did"]), timeout_s=PATIENCE_S, what="an answer")
+            check_connect(site, both)

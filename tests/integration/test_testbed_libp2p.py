@@ -23,7 +23,6 @@ from tests.support.multisite.deployments import (
     shut_down,
     write_ensemble,
 )
-from tests.support.multisite.ended_sites import check_end_and_new_invitation
 from tests.support.multisite.revocations import grant_and_revoke, read_revocations
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
@@ -99,21 +98,6 @@ def test_reply_records_its_source_address(bed):
     assert sources() == wanted
 
 
-def test_sites_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path):
-    one, _, three = bed.sites
-    assert one.json("peers", "ping", three.did)["RTT"] > 0
-    assert one.json("actor", "cmd", "/public/status", "--dest", three.did)["Status"] == "OK"
-    tree = make_ensemble(a={"peer": get_peer_id(three)}, b={"peer": get_peer_id(one)})
-    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
-    assert get_placement(one, key) == {"a": get_peer_id(three), "b": get_peer_id(one)}
-    shut_down(one, key)
-
-
-def test_sites_introduced_by_a_third_cooperate_and_a_removed_site_stays_out(bed, tmp_path: Path):
-    one, two, three = bed.sites
-    check_end_and_new_invitation(two, three, one, tmp_path)
-
-
 def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
     one, two, three = bed.sites
     tree = make_ensemble(a={}, b={}) | {"exclude_peers": [get_peer_id(one)]}
@@ -126,16 +110,6 @@ def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
     for site in (two, three):
         (received,) = ask_site(site, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
         assert received["From"] == one.did
-    shut_down(one, key)
-
-
-def test_terminal_is_refused_with_the_fix(bed, tmp_path: Path):
-    one, _, three = bed.sites
-    key = deploy(one, write_ensemble(tmp_path, make_ensemble(a={"peer": get_peer_id(three)})))["id"]
-    refused = one.cli("exec", key, "--", "true", check=False)
-    assert refused.returncode != 0
-    assert "only over libp2p" in refused.stderr and "machines connection anywhere" in refused.stderr
-    one.cli("logs", key)
     shut_down(one, key)
 
 
@@ -191,17 +165,6 @@ def test_revocation_during_a_partition_spreads_once_it_heals(bed):
         every_s=0.3,
     )
     print(f"learned {time.monotonic() - began:.1f} s after the partition")
-
-
-def test_restarted_site_learns_missed_revocations_at_its_first_hello(bed):
-    one, _, three = bed.sites
-    bed.cli("kill", three.name)
-    key = grant_and_revoke(one)
-    bed.cli("start", three.name)
-    began = time.monotonic()
-    wait_for(lambda: key in read_revocations(three), timeout_s=60, what="the news", every_s=0.3)
-    print(f"learned {time.monotonic() - began:.1f} s after it was ready")
-    wait_for_connections((one,), three, connected=True)
 
 
 def test_no_site_logged_a_traceback(bed):

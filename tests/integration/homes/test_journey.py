@@ -15,6 +15,7 @@ from tests.support.connections import list_tracebacks, pool_sites, wait_for_conn
 from tests.support.live.ssh import Computer, check_commands
 from tests.support.multisite.revocations import grant_and_revoke, read_revocations
 from tests.support.multisite.volumes import list_volume_folders
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from tests.support.trees import MIB
@@ -36,7 +37,10 @@ class Roles:
         return self.borrower.cli("run", "--on", self.lender.name, "--cpu", "0.1", *arguments).stdout
 
 
-@pytest.fixture(scope="module", params=["one network without a relay", "two symmetric NATs"])
+@pytest.fixture(
+    scope="module",
+    params=rotate(["one network without a relay", "two symmetric NATs"], 1, others=pytest.mark.soak),
+)
 def bed(request: pytest.FixtureRequest) -> Iterator[Bed]:
     has_relay = request.param == "two symmetric NATs"
     with create_testbed("--homes", "symmetric,symmetric" if has_relay else "nat,same") as running:
@@ -50,7 +54,7 @@ def bed(request: pytest.FixtureRequest) -> Iterator[Bed]:
         assert [line for site in running.sites for line in list_tracebacks(site)] == []
 
 
-@pytest.fixture(params=["inviter lends", "inviter borrows"])
+@pytest.fixture(params=rotate(["inviter lends", "inviter borrows"], 1, others=pytest.mark.soak))
 def roles(bed: Bed, request: pytest.FixtureRequest) -> Iterator[Roles]:
     """The test runs on the borrower's machine."""
     inviter, joiner = bed.sites

@@ -8,10 +8,12 @@ from itertools import combinations_with_replacement
 import pytest
 
 from tests.support.connections import pool_sites, wait_for_connection
+from tests.support.rotation import rotate
 from tests.support.testbed import BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-pairs"), pytest.mark.timeout(900)]
 KINDS = ("public", "upnp", "nat", "symmetric", "no-udp")
+PAIRS = list(combinations_with_replacement(KINDS[::-1], 2))
 UDP_PORT = "40000"
 Homes = Mapping[str, tuple[BedSite, BedSite]]
 
@@ -23,7 +25,7 @@ def homes() -> Iterator[Homes]:
         yield {kind: bed.sites[index :: len(KINDS)] for index, kind in enumerate(KINDS)}
 
 
-@pytest.mark.parametrize(("inviter_kind", "joiner_kind"), list(combinations_with_replacement(KINDS[::-1], 2)))
+@pytest.mark.parametrize(("inviter_kind", "joiner_kind"), rotate(PAIRS, 5, others=pytest.mark.soak))
 def test_each_pair_of_router_kinds_connects_directly_or_by_relay(
     homes: Homes, inviter_kind: str, joiner_kind: str
 ) -> None:

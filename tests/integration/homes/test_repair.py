@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.connections import REPAIR_TIMEOUT_S, is_answered, pool_sites, wait_for_connection
 from tests.support.homes import Attempt, Homes, Terminal, open_terminal, pool_homes_behind_routers
+from tests.support.rotation import rotate
 from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("homes-repair"), pytest.mark.timeout(600)]
@@ -136,7 +137,7 @@ class TestDirectConnection:
 
         assert is_answered(first, second) and is_answered(second, first)
 
-    @pytest.mark.parametrize("name", ["site1", "site2"])
+    @pytest.mark.parametrize("name", rotate(["site1", "site2"], 1, others=pytest.mark.soak))
     def test_connection_returns_after_a_restart_without_the_relay(self, bed: Bed, name: str) -> None:
         bed.cli("relay", "stop")
         bed.cli("kill", name)

@@ -54,7 +54,7 @@ def test_third_site_of_an_ordinary_pool_learns_nothing_of_the_first(bed: Bed) ->
     assert first.did.encode() not in stored
 
 
-def test_each_member_of_a_shared_pool_runs_a_job_on_each_other_and_hears_its_broadcast(bed: Bed) -> None:
+def test_members_without_a_link_run_jobs_on_each_other_and_all_hear_broadcasts(bed: Bed) -> None:
     first, second, third = bed.sites
     for inviter, joiner in ((first, second), (second, third)):
         link = inviter.json("machines", "invite", "--pool", "--shared")["Link"]
@@ -62,6 +62,7 @@ def test_each_member_of_a_shared_pool_runs_a_job_on_each_other_and_hears_its_bro
 
     for site, other in permutations(bed.sites, 2):
         wait_for_answer(site, other)
+    for site, other in ((first, third), (third, first)):
         assert (
             site.cli("run", "--on", other.name, "dms.local/base:1", "sh", "-c", "echo ran").stdout == "ran\n"
         )
@@ -82,7 +83,7 @@ def test_removed_member_loses_its_work_and_is_forgotten(bed: Bed) -> None:
     third.cli("run", "--detach", "--on", first.name, "dms.local/base:1", "sleep", "600")
     wait_for(lambda: first.json("lending")["Work"], what="the guest's job")
 
-    second.cli("machines", "peers", "end", third.did)
+    second.cli("machines", "peers", "end", third.did, "--yes")
 
     wait_for(
         lambda: list_known_dids(first) == {second.did} and not first.json("lending")["Work"],
