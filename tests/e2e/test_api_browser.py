@@ -5,7 +5,7 @@ from __future__ import annotations
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 
 VALUE = "s3cr3t-of-the-api"
 
@@ -24,7 +24,7 @@ def test_a_secret_is_created_found_and_deleted_with_the_forms(window: Visitor) -
     page = window.open("/")
     page.get_by_text("Account of").locator("..").click()
     page.get_by_role("link", name="REST API").click()
-    check_page_layout(window, "api-root")
+    check_page_in_chosen_windows(window, "api-root")
     page.get_by_role("link", name="secrets", exact=True).click()
     answer = page.locator("#answer")
     send(page, "Create", name="no name", secret=VALUE)
@@ -34,7 +34,7 @@ def test_a_secret_is_created_found_and_deleted_with_the_forms(window: Visitor) -
     assert VALUE not in page.content()
     send(page, "Filter", search="FROM_THE")
     page.wait_for_url("**/secrets/?search=FROM_THE")
-    check_page_layout(window, "api-list")
+    check_page_in_chosen_windows(window, "api-list")
     page.get_by_role("link", name="FROM_THE_API").click()
     page.get_by_role("button", name="OPTIONS").click()
     expect(answer).to_contain_text('"PUT"')
@@ -52,7 +52,7 @@ def test_a_behavior_is_invoked_with_its_form(window: Visitor) -> None:
     expect(page.get_by_role("alert")).to_contain_text("Status must be JSON")
     send(page, "Invoke", Status='["Running"]', Limit="5")
     expect(page.locator("#answer")).to_contain_text('"Total": 0')
-    check_page_layout(window, "api-behavior")
+    check_page_in_chosen_windows(window, "api-behavior")
     assert [one for one in window.complaints if "405" not in one] == []
     window.complaints.clear()
 

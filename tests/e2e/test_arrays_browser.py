@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.support.live.operations import IMAGE
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
 
 # The task of the line `bad` fails until the volume has seen it.
@@ -35,12 +35,12 @@ def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results
     page.get_by_label("Indices").fill("%1")
     page.get_by_label("Lines").fill("good\nbad")
     expect(page.locator("#array-told")).to_contain_text("2 tasks, 1 at once")
-    check_page_layout(window, "array-form")
+    check_page_in_chosen_windows(window, "array-form")
     page.get_by_role("button", name="Deploy", exact=True).click()
 
     expect(page.locator("#array-head h1")).to_contain_text("Failed", timeout=ENDS_MS)
     expect(page.locator("#progress-title")).to_have_text("1 of 2 done, 1 failed")
-    check_page_layout(window, "array-failed")
+    check_page_in_chosen_windows(window, "array-failed")
     page.get_by_role("link", name="Log of task 2").click()
     expect(page.locator("#log-text")).to_contain_text("task 2")
     page.locator("#deployment-head").get_by_role("link", name="sweep", exact=True).click()
@@ -66,7 +66,7 @@ def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results
 
     page = window.open("/deployments/")
     expect(page.get_by_role("row").filter(has_text="sweep")).to_contain_text("2 of 2 done")
-    check_page_layout(window, "array-list")
+    check_page_in_chosen_windows(window, "array-list")
     page.get_by_role("link", name="sweep").click()
     page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_role("button", name="Delete it").click()

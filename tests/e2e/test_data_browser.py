@@ -13,7 +13,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, open_window
 from tests.support.live.operations import IMAGE
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(600)
@@ -67,7 +67,7 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     page = member.open("/volumes/")
     page.get_by_role("link", name="New volume").click()
     page.get_by_label("Name", exact=True).fill("scans")
-    check_page_layout(member, "volume-new")
+    check_page_in_chosen_windows(member, "volume-new")
     page.get_by_role("button", name="Create the volume").click()
     page.get_by_role("link", name="Upload").click()
     page.wait_for_load_state()
@@ -79,14 +79,14 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     page.wait_for_load_state()
     page.locator("#files-folder").set_input_files(folder)
     expect(page.get_by_role("link", name="raw", exact=True)).to_be_visible()
-    check_page_layout(member, "volume-files")
+    check_page_in_chosen_windows(member, "volume-files")
     page.get_by_role("link", name="go to the volume").click()
-    check_page_layout(member, "volume")
+    check_page_in_chosen_windows(member, "volume")
     page.get_by_role("button", name="Publish", exact=True).click()
     page.get_by_role("button", name="Publish it").click()
     deploy_link = page.locator("#datasets-live").get_by_role("link", name="Deploy with this")
     expect(deploy_link).to_be_visible(timeout=JOBS_END_MS)
-    check_page_layout(member, "datasets")
+    check_page_in_chosen_windows(member, "datasets")
     deploy_link.click()
     fill_job(page, "prepare", "cp /data/raw/base /tmp/out")
     deploy(page)
@@ -104,7 +104,7 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
     volume_rows = page.locator("#field-volumes-rows")
     expect(volume_rows.get_by_label("Mounted at").first).to_have_value("/data2")
     expect(page.locator("#summary")).to_contain_text("scans · exists")
-    check_page_layout(member, "form")
+    check_page_in_chosen_windows(member, "form")
     volume_rows.get_by_role("button", name="Remove this row").click()
     expect(page.locator("#summary")).not_to_contain_text("scans · exists")
     deploy(page)
@@ -116,10 +116,10 @@ def test_uploaded_data_goes_through_prepare_grid_and_merge(member: Visitor, tmp_
 
     member.open("/volumes/")
     expect(page.locator("#volumes-live a.name")).to_have_text(["scans"])
-    check_page_layout(member, "volumes")
+    check_page_in_chosen_windows(member, "volumes")
     page.get_by_role("link", name="Download from an address").click()
     page.get_by_text("More options").click()
-    check_page_layout(member, "volume-download")
+    check_page_in_chosen_windows(member, "volume-download")
 
 
 def test_work_that_does_not_fit_is_queued_unless_the_checkbox_is_cleared(member: Visitor) -> None:
@@ -135,7 +135,7 @@ def test_work_that_does_not_fit_is_queued_unless_the_checkbox_is_cleared(member:
     expect(page.locator("#summary-fit")).to_contain_text("Does not fit now")
     deploy(page)
     expect(title).to_contain_text("Failed")
-    check_page_layout(member, "no-capacity")
+    check_page_in_chosen_windows(member, "no-capacity")
     page.get_by_role("button", name="Wait in the queue").click()
     expect(title).to_contain_text("place 1 of 1")
 

@@ -1,4 +1,7 @@
-"""A lab of ten people with forty deployments on three machines: the page of usage is right, and all pages still fit."""
+"""A lab on three machines: the page of usage is right, and all pages still fit.
+
+The soak has ten people with forty deployments, and a release run three people with six.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,17 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.support.examples import is_soak
 from tests.support.live.operations import IMAGE, list_containers, onboard_when_free, remove_all_work
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.workers import Machines, run_machines
 
-PEOPLE = [f"student{number}" for number in range(10)]
-WORK = ("notebook", "database", "training-with-a-long-and-telling-name", "web")
+PEOPLE = [f"student{number}" for number in range(10 if is_soak() else 3)]
+WORK = ("notebook", "training-with-a-long-and-telling-name", *(("database", "web") if is_soak() else ()))
+DEPLOYMENT_COUNT = len(PEOPLE) * len(WORK)
 TEAMS = ("lab/vision", "lab/speech")
 # The first person alone fills the machine `gpu`, beside one small deployment of the second.
 ON_GPU = {(PEOPLE[0], name) for name in WORK} | {(PEOPLE[1], WORK[0])}
@@ -77,10 +83,12 @@ def busy_lab() -> Iterator[Machines]:
                     answer = httpx.post(url, json=asked, headers=headers, timeout=60, trust_env=False)
                     assert answer.is_success, answer.text
             wait_for(
-                lambda: site.ask("/dms/node/deployment/list", Status=["Running"])["Total"] == 40,
+                lambda: (
+                    site.ask("/dms/node/deployment/list", Status=["Running"])["Total"] == DEPLOYMENT_COUNT
+                ),
                 timeout_s=240,
                 every_s=1,
-                what="forty deployments",
+                what="all deployments",
             )
             yield found
         finally:
@@ -105,7 +113,7 @@ def lines(site: Site, **asked: str) -> Iterator[tuple[str, dict[str, Any]]]:
 def counted(site: Site) -> dict[tuple[str, str, str], float]:
     """Return each person's GiB of memory and hours of processor time on each machine, by the engine's counters."""
     places = {line["ID"]: (line["Owner"], node) for node, line in lines(site, By="deployment")}
-    assert len(places) == 40
+    assert len(places) == DEPLOYMENT_COUNT
     sums: Counter[tuple[str, str, str]] = Counter()
     # Old engines take a second for each container.
     with closing(docker.from_env(timeout=120)) as client, ThreadPoolExecutor(8) as pool:
@@ -143,14 +151,16 @@ def test_usage_totals_match_the_containers(lab: Site) -> None:
 
 def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
     wait_for(
-        lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == 40, timeout_s=60, what="usage"
+        lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == DEPLOYMENT_COUNT,
+        timeout_s=60,
+        what="usage",
     )
     with run_chromium() as browser, open_window(browser, lab) as window:
         log_in(window)
         page = window.open("/usage/?by=node")
         page.get_by_role("link", name="Who uses gpu").click()
         expect(page.locator("tbody .name")).to_have_count(2)
-        expect(page.get_by_role("row", name=PEOPLE[0])).to_contain_text("256 MiB")
+        expect(page.get_by_role("row", name=PEOPLE[0])).to_contain_text(f"{64 * len(WORK)} MiB")
         expect(page.get_by_role("row", name=PEOPLE[1])).to_contain_text("64 MiB")
         window.open("/usage/?by=node&period=day").get_by_role("link", name="Who uses gpu").click()
         expect(page.get_by_role("heading", level=1)).to_have_text("Usage of gpu")
@@ -158,7 +168,9 @@ def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
         assert window.violations() == []
 
 
-@pytest.mark.parametrize(("width", "theme"), [(1440, "dark"), (390, "light")])
+@pytest.mark.parametrize(
+    ("width", "theme"), rotate([(1440, "dark"), (390, "light")], 1, others=pytest.mark.soak)
+)
 def test_pages_with_much_data_are_accessible_and_do_not_overflow(lab: Site, width: int, theme: str) -> None:
     nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
     lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]

@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.support.live.operations import IMAGE
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
 
 SMALL = ("--cpu", "0.1", "--ram", "64MiB", "--disk", "100MiB")
@@ -30,7 +30,7 @@ def test_selection_survives_updates_and_is_stopped_and_deleted(window: Visitor, 
     page = window.open("/deployments/?q=crop-")
     page.get_by_role("link", name="crop-merge", exact=True).click()
     expect(page.locator("#pipeline a")).to_contain_text(["Running", "Waiting", "Waiting"], timeout=ENDS_MS)
-    check_page_layout(window, "chain")
+    check_page_in_chosen_windows(window, "chain")
 
     page = window.open("/deployments/?q=crop-")
     page.get_by_label("Select crop-prepare").check()
@@ -44,7 +44,7 @@ def test_selection_survives_updates_and_is_stopped_and_deleted(window: Visitor, 
     opened.value.close()
     expect(page.get_by_label("Select crop-prepare")).to_be_checked()
     expect(page.locator("#selection-count")).to_have_text("1 selected")
-    check_page_layout(window, "list")
+    check_page_in_chosen_windows(window, "list")
 
     # A row's own button leaves the selection out.
     page.get_by_role("button", name="Stop crop-web").click()
@@ -54,19 +54,19 @@ def test_selection_survives_updates_and_is_stopped_and_deleted(window: Visitor, 
         page.get_by_label(f"Select crop-{name}").check()
     page.locator("#selection").get_by_role("button", name="Stop").click()
     expect(page.locator("#affected")).to_contain_text("crop-grid")
-    check_page_layout(window, "confirm")
+    check_page_in_chosen_windows(window, "confirm")
     page.get_by_role("button", name="Stop them").click()
     expect(page.get_by_text("Stopping: crop-merge, crop-prepare.")).to_be_visible()
     page.get_by_role("link", name="crop-grid", exact=True).click()
     expect(page.locator("#pipeline a")).to_contain_text(["Stopped", "Failed"], timeout=ENDS_MS)
-    check_page_layout(window, "grid")
+    check_page_in_chosen_windows(window, "grid")
     page.get_by_role("button", name="Run again").click()
     page.get_by_role("button", name="Run all tasks").click()
     expect(page.locator("#announcements")).to_contain_text("crop-prepare was stopped")
 
     page = window.open("/")
     expect(page.locator("#home-head")).to_contain_text("Failed")
-    check_page_layout(window, "home")
+    check_page_in_chosen_windows(window, "home")
     page.get_by_role("button", name="Stop crop-web").click()
     page.get_by_role("button", name="Stop it").click()
     expect(page.get_by_role("row").filter(has_text="crop-web")).to_contain_text("Stopped", timeout=ENDS_MS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -34,8 +35,9 @@ def site(provider: RunningProvider) -> Iterator[Site]:
 def phone(site: Site, browser: Browser) -> Iterator[Visitor]:
     """A window as narrow as a phone's."""
     with open_window(browser, site, width=PHONE) as window:
+        # The provider's own pages wait for a style sheet from the internet, and complain when it fails.
+        window.context.route(re.compile("^https://"), lambda route: route.abort())
         yield window
-        # The provider's own pages want things from the network.
         ours = [text for text in window.complaints if replace_dashboard_host(text).startswith(site.url)]
         assert [text for text in ours if not any(code in text for code in REFUSALS)] == []
 

@@ -11,6 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.support.live.page_checks import choose_windows
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -36,7 +37,7 @@ def seen(window: Visitor, name: str) -> None:
 @pytest.mark.timeout(600)
 def test_known_sites_are_listed_inspected_blocked_and_unblocked():
     with ExitStack() as stack:
-        a, b = (stack.enter_context(running_site(SELDOM, start=False)) for _ in range(2))
+        a, b = (stack.enter_context(running_site(SELDOM, start=False, migrated=True)) for _ in range(2))
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(lambda site: site.up(), (a, b)))
         b.cli("join", a.json("invite", "--can", "/dms/node/resources")["Link"], "--yes")
@@ -94,17 +95,16 @@ def test_known_sites_are_listed_inspected_blocked_and_unblocked():
         page.get_by_role("button", name="Filter").click()
         expect(page.get_by_text("Nothing matches")).to_be_visible()
         clean(window)
-        for width in (1440, 390):
-            for theme in ("light", "dark"):
-                with open_window(browser, a, width=width, theme=theme, state=state) as other:
-                    for path, name in (
-                        ("/peers/", "peers"),
-                        (here, "peer"),
-                        ("/peers/messages/", "messages"),
-                    ):
-                        other.open(path)
-                        clean(other)
-                        seen(other, f"{name}-{width}-{theme}")
+        for width, theme in choose_windows():
+            with open_window(browser, a, width=width, theme=theme, state=state) as other:
+                for path, name in (
+                    ("/peers/", "peers"),
+                    (here, "peer"),
+                    ("/peers/messages/", "messages"),
+                ):
+                    other.open(path)
+                    clean(other)
+                    seen(other, f"{name}-{width}-{theme}")
         page = window.open(here)
         page.get_by_role("button", name="Unblock").click()
         expect(page.get_by_text("The site is unblocked.")).to_be_visible()

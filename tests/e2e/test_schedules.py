@@ -21,7 +21,7 @@ from tests.support.live.operations import (
     query_column,
     wait_for_replacement,
 )
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
 from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
@@ -86,7 +86,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     require("docker")
     page = window.open("/")
     page.get_by_role("link", name="Schedules", exact=True).click()
-    check_page_layout(window, "schedules-empty")
+    check_page_in_chosen_windows(window, "schedules-empty")
     page.get_by_role("link", name="New schedule").click()
     page.locator("[name=field-image]").fill(IMAGE)
     page.locator("[name=field-name]").fill("report")
@@ -96,7 +96,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     page.get_by_label("Schedule", exact=True).fill("30 2 * * mon")
     page.get_by_label("Time zone").fill("Europe/Berlin")
     expect(page.locator("#when-words")).to_contain_text("At 02:30 on Monday (Europe/Berlin)")
-    check_page_layout(window, "schedules-form")
+    check_page_in_chosen_windows(window, "schedules-form")
     page.get_by_role("button", name="Deploy", exact=True).click()
 
     expect(page.locator("#schedule-next li")).to_have_count(5)
@@ -108,7 +108,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     assert "400" in window.complaints.pop()
     page.get_by_label("Schedule", exact=True).fill("every 7d")
     page.get_by_role("button", name="Save").click()
-    check_page_layout(window, "schedule")
+    check_page_in_chosen_windows(window, "schedule")
     page.get_by_role("button", name="Pause").click()
     expect(page.locator("#schedule-next")).to_contain_text("paused")
     page.locator("#schedule-runs a").first.click()
@@ -117,7 +117,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     for name in ("schedules", "deployments"):
         window.open(f"/{name}/")
         expect(page.get_by_role("row").filter(has_text="report")).to_contain_text(["Finished"])
-        check_page_layout(window, f"schedules-in-{name}")
+        check_page_in_chosen_windows(window, f"schedules-in-{name}")
     page.goto(own)
     page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_role("button", name="Delete it").click()

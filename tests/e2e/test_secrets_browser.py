@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
 from tests.support.live.operations import IMAGE
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
 
 VALUE = "s3cr3t-of-the-browser"
@@ -19,7 +19,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     page = window.open("/")
     page.get_by_role("link", name="Secrets", exact=True).click()
     expect(page.get_by_role("heading", name="No secrets yet")).to_be_visible()
-    check_page_layout(window, "secrets-empty")
+    check_page_in_chosen_windows(window, "secrets-empty")
     page.get_by_label("Name", exact=True).fill("API KEY")
     page.get_by_label("Value", exact=True).fill(VALUE)
     page.get_by_role("button", name="Store").click()
@@ -39,7 +39,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     assert VALUE not in page.content()
     page = window.open("/secrets/")
     expect(row.get_by_role("link", name="tool")).to_be_visible()
-    check_page_layout(window, "secrets")
+    check_page_in_chosen_windows(window, "secrets")
     page.get_by_label("Name", exact=True).fill("API_KEY")
     page.get_by_label("Value", exact=True).fill("another-value")
     page.get_by_label("Restart what uses it").check()
@@ -47,7 +47,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     expect(page.get_by_text("Restarting with the new value: tool")).to_be_visible()
     row.get_by_role("button", name="Delete").click()
     expect(page.get_by_role("dialog")).to_contain_text("It is used by tool.")
-    check_page_layout(window, "secrets-delete")
+    check_page_in_chosen_windows(window, "secrets-delete")
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_text("API_KEY is deleted")).to_be_visible()
     expect(row).to_have_count(0)

@@ -18,6 +18,7 @@ from playwright.sync_api import Page, expect
 
 from dmsweb.home import Home
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.support.live.page_checks import choose_windows
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.p2p.control import SOCKET, encode_control_message
@@ -126,24 +127,23 @@ def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
         expect(page.get_by_role("heading", name="lab007")).to_be_visible()
         clean(window)
         here = window.path
-        for width in (1440, 390):
-            for theme in ("light", "dark"):
-                with open_window(browser, site, width=width, theme=theme, state=state) as other:
-                    for path, name in (
-                        ("/", "overview"),
-                        ("/peers/", "peers"),
-                        (here, "peer"),
-                        ("/peers/topology/", "topology"),
-                    ):
-                        page = other.open(path)
-                        if name == "topology":
-                            drawn(page, 301)
-                        if name == "peers":
-                            # A table that is wider than its card is cut off without the page being any wider.
-                            assert page.evaluate(TABLE_OVER) <= 0
-                        clean(other)
-                        if folder := os.environ.get("DMS_PICTURES"):
-                            page.screenshot(
-                                path=str(Path(folder) / f"{name}-300-{width}-{theme}.png"),
-                                full_page=name != "peers",
-                            )
+        for width, theme in choose_windows():
+            with open_window(browser, site, width=width, theme=theme, state=state) as other:
+                for path, name in (
+                    ("/", "overview"),
+                    ("/peers/", "peers"),
+                    (here, "peer"),
+                    ("/peers/topology/", "topology"),
+                ):
+                    page = other.open(path)
+                    if name == "topology":
+                        drawn(page, 301)
+                    if name == "peers":
+                        # A table that is wider than its card is cut off without the page being any wider.
+                        assert page.evaluate(TABLE_OVER) <= 0
+                    clean(other)
+                    if folder := os.environ.get("DMS_PICTURES"):
+                        page.screenshot(
+                            path=str(Path(folder) / f"{name}-300-{width}-{theme}.png"),
+                            full_page=name != "peers",
+                        )

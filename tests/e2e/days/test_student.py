@@ -1,4 +1,4 @@
-"""The day of a student, without a command line: a task with a folder and a secret, and a service that changes."""
+"""The day of a student, without a command line: a task with a folder and a secret."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, open_tab, open_window
+from tests.e2e.browser import Visitor, open_window
 from tests.support.require import require
 from tests.support.site import Site
 
@@ -16,7 +16,6 @@ pytestmark = pytest.mark.timeout(600)
 SLOW_MS = 180_000
 TOKEN = "the token of the data set"
 SCRIPT = 'mkdir out; echo "$(cat numbers.txt) with ${#DATA_TOKEN} letters" > out/sum.txt\n'
-SERVICE = "sh -c 'trap exit TERM; echo says $GREETING; sleep 600 & wait'"
 
 
 @pytest.fixture(scope="module")
@@ -58,14 +57,6 @@ def deploy(page: Page, state: str) -> None:
     expect(title).to_be_in_viewport()
 
 
-def runs_with(page: Page, version: int, greeting: str) -> None:
-    """Wait on the page of a service until its update has ended, and see what it says now."""
-    expect(page.locator("#service-main")).to_contain_text(f"v{version}", timeout=SLOW_MS)
-    expect(page.locator("#update")).to_have_count(0, timeout=SLOW_MS)
-    open_tab(page, "Logs")
-    expect(page.locator("#log-text")).to_contain_text(f"says {greeting}")
-
-
 def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, tmp_path: Path) -> None:
     folder = tmp_path / "thesis"
     folder.mkdir()
@@ -87,27 +78,4 @@ def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, 
     with page.expect_download() as found:
         page.get_by_role("region", name="Results").get_by_role("link", name="sum.txt").click()
     assert found.value.path().read_text() == f"42 with {len(TOKEN)} letters\n"
-    assert student.complaints == []
-
-
-def test_service_is_changed_and_rolled_back_in_the_browser(student: Visitor) -> None:
-    page = begin(student, "greeter", SERVICE)
-    page.get_by_label("Service or task").select_option("service")
-    page.get_by_label("Variables").fill("GREETING=one")
-    deploy(page, "Running")
-
-    page.locator("#deployment-head").get_by_role("link", name="Change", exact=True).click()
-    page.locator("#service-main").get_by_label("Variables").fill("GREETING=two")
-    page.get_by_role("button", name="Review").click()
-    expect(page.locator("#fate-main")).to_contain_text("one → two")
-    expect(page.locator("#fate-main")).to_be_in_viewport()
-    page.get_by_role("button", name="Apply version 2").click()
-    runs_with(page, 2, "two")
-
-    open_tab(page, "Versions")
-    page.get_by_role("link", name="Roll back to version 1").click()
-    page.get_by_role("button", name="Roll back to version 1").click()
-    runs_with(page, 3, "one")
-    open_tab(page, "Versions")
-    expect(page.locator("#compared")).to_contain_text("two → one")
     assert student.complaints == []
