@@ -32,5 +32,6 @@ def test_bash_completes_verbs_options_and_names(site: Site, tmp_path: Path) -> N
     assert completed(site.home, "rollb") == ["rollback"]
     assert completed(site.home, "deploy", "--wa") == ["--wait"]
     site.cli("deploy", "-f", str(ROOT / "examples" / "hello-process.yaml"), "--name", "greeting", "--wait")
+    assert "hello from" in site.cli("logs", "greeting").stdout
     assert completed(site.home, "logs", "gree") == ["greeting"]
     assert completed(tmp_path, "logs", "gree") == []

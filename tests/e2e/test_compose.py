@@ -32,6 +32,7 @@ services:
     image: dms.local/base:1
     command: sh -c "mkdir /w; echo hi > /w/index.html; httpd -f -p 5432 -h /w"
     ports: ["127.0.0.1:{port}:5432"]
+    stop_grace_period: 1s
   seed:
     image: dms.local/base:1
     restart: on-failure
@@ -164,6 +165,7 @@ services:
     image: dms.local/base:1
     command: sh -c "cat /config/*; echo changed > /config/a.conf; sha256sum /www/ë; readlink /www/l; sleep 999"
     volumes: ["./site:/www:ro", "./config:/config"]
+    stop_grace_period: 1s
 """
 
 
@@ -267,20 +269,24 @@ services:
   large:
     image: dms.local/base:1
     command: ["sh", "-c", "dd if=/dev/zero of=/dev/null bs=400M count=1 2> /dev/null; echo exit $$?; sleep 1000"]
+    stop_grace_period: 1s
   trainer:
     image: dms.local/base:1
     shm_size: 200m
     command: sh -c "dd if=/dev/zero of=/dev/shm/x bs=1M count=150 2> /dev/null; echo exit $$?; sleep 1000"
+    stop_grace_period: 1s
   # One number for both protocols, and variables that name others.
   names:
     image: dms.local/base:1
     command: sh -c "echo $$PLACE; echo \\"$$KEY\\"; sleep 1000"
+    stop_grace_period: 1s
     ports: ["{port}:53/tcp", "{port}:53/udp"]
     env_file: .env
   # Its check fails at first, and ends nothing.
   slow:
     image: dms.local/base:1
     command: sh -c "sleep 6; touch /tmp/ready; sleep 1000"
+    stop_grace_period: 1s
     restart: always
     healthcheck: {{test: [CMD, test, -e, /tmp/ready], interval: 1s, retries: 2}}
 """

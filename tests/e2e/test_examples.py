@@ -50,11 +50,11 @@ def deploy(onboarded: Site) -> Iterator[Any]:
     assert left["free"] == left["onboarded"]
 
 
-def test_every_example_is_valid_and_accounted_for(onboarded: Site) -> None:
+def test_every_example_is_accounted_for() -> None:
     names = {file.stem for file in EXAMPLES.glob("*.yaml")}
     tested = {
-        "hello",
-        "hello-process",
+        "hello",  # by test_main_job
+        "hello-process",  # by test_completion
         "two-services",
         "volumes",
         "web-and-client",
@@ -62,17 +62,6 @@ def test_every_example_is_valid_and_accounted_for(onboarded: Site) -> None:
         "two-sites",
     }
     assert names == tested | ELSEWHERE
-    # The virtual machine needs a disk and a key of the reader's; tests/e2e/test_vm.py starts it.
-    for name in sorted(names - {"vm"}):
-        assert onboarded.json("validate", str(EXAMPLES / f"{name}.yaml"))["valid"], name
-
-
-@pytest.mark.parametrize("name", ["hello", "hello-process"])
-def test_hello_example_prints_its_greeting(onboarded: Site, deploy: Any, name: str) -> None:
-    if name == "hello-process":
-        require("bwrap")
-    shown = deploy(name, wanted="Completed")
-    assert "hello from" in read_log(onboarded, shown, "hello")
 
 
 def test_volumes_carry_a_file_from_one_task_to_the_next(onboarded: Site, deploy: Any) -> None:

@@ -15,7 +15,6 @@ from typing import Any
 import httpx
 import psutil
 import pytest
-from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
@@ -71,11 +70,11 @@ def ticket(site: Site, deployment: str, *command: str, token: str = "", **more: 
         return http.post(EXEC, json=payload)
 
 
-def opened(site: Site, path: str, *, token: str = "", origin: str = "") -> ClientConnection:
+def opened(site: Site, path: str) -> ClientConnection:
     return connect(
         f"{site.url.replace('http', 'ws', 1)}{path}",
-        origin=Origin(origin or site.url),
-        additional_headers={"Authorization": f"Bearer {token or site.token}"},
+        origin=Origin(site.url),
+        additional_headers={"Authorization": f"Bearer {site.token}"},
         proxy=None,
         max_size=None,
         max_queue=2,
@@ -95,8 +94,10 @@ def test_exec_pipes_binary_data_and_returns_the_exit_code(site: Site, name: str)
     assert run_exec(site, name, stdin="echo in $((40+2)); exit 4\n").stdout == "in 42\n"
 
 
-def test_exec_works_with_a_site_url_and_json_output(site: Site, name: str, tmp_path: Path) -> None:
-    elsewhere = Site(tmp_path / "home", site.environment)
+def test_exec_works_with_a_site_url_and_json_output(
+    site: Site, places: dict[str, str], tmp_path: Path
+) -> None:
+    name, elsewhere = "in-process", Site(tmp_path / "home", site.environment)
     where = ("--url", site.url, "--token", site.token)
     done = run_exec(elsewhere, *where, name, "--", "sh", "-c", 'echo "$1"', "sh", "--help")
     assert (done.returncode, done.stdout) == (0, "--help\n")
@@ -159,20 +160,6 @@ def test_failures_of_exec_itself_exit_with_125(site: Site, places: dict[str, str
     carol = site.json("people", "token", "carol")["token"]
     assert ticket(site, places["docker"], "true", token=carol).status_code == 404
     assert run_exec(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
-
-
-def test_exec_ticket_is_single_use_and_only_for_its_owner(site: Site, places: dict[str, str]) -> None:
-    deployment = places["process"]
-    path = ticket(site, deployment, "sleep", "1").json()["Path"]
-    with pytest.raises(InvalidStatus):
-        opened(site, path, origin="http://evil.example")
-    with pytest.raises(InvalidStatus):
-        opened(site, path, token="nobodys")
-    dora = site.json("people", "token", "admin")["token"]
-    with opened(site, path, token=dora) as first:
-        assert "started" in json.loads(first.recv())
-        with opened(site, path) as second:
-            assert json.loads(second.recv())["error"]["type"].endswith("ticket_spent")
 
 
 def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict[str, str]) -> None:

@@ -11,6 +11,7 @@ from tests.support.folders import write_files
 from tests.support.live.gpu_lending import IMAGE, lend_machine
 from tests.support.live.ssh import Computer
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -46,7 +47,7 @@ def wait_for_status(site: Site, name: str, status: str) -> None:
     )
 
 
-@pytest.mark.parametrize("machine", ["own", "lent"])
+@pytest.mark.parametrize("machine", rotate(["own", "lent"], 1, others=pytest.mark.soak))
 def test_job_continues_without_the_checkpoint_deleted_in_its_shell(
     sites: dict[str, Site], machine: str, tmp_path: Path
 ) -> None:
@@ -70,7 +71,8 @@ def test_job_continues_without_the_checkpoint_deleted_in_its_shell(
     assert (tmp_path / "kept").read_text() == "half\n"
 
 
-@pytest.mark.parametrize("machine", ["own", "lent"])
+# In the other order, so that a run has a shell on each machine.
+@pytest.mark.parametrize("machine", rotate(["lent", "own"], 1, others=pytest.mark.soak))
 def test_stopped_job_starts_empty_after_its_only_result_was_deleted(
     sites: dict[str, Site], machine: str, tmp_path: Path
 ) -> None:

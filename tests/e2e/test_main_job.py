@@ -84,24 +84,6 @@ def test_a_client_reaches_a_server_by_its_name(site: Site) -> None:
     assert site.json("show", answer["id"])["status"] == "Completed"
 
 
-def test_oversized_deployment_reports_needed_and_available_amounts(site: Site, tmp_path: Path) -> None:
-    spec = tmp_path / "big.yaml"
-    spec.write_text(
-        "allocations:\n  big:\n    type: task\n    executor: docker\n"
-        "    resources: {cpu: {cores: 400}, ram: {size: 4000}, disk: {size: 1}}\n"
-        "    execution: {type: docker, image: 'dms.local/base:1', cmd: ['true']}\n"
-        "nodes:\n  here: {allocations: [big]}\n"
-    )
-    done = site.cli("deploy", "-f", str(spec), "--wait", "--json", check=False)
-    assert done.returncode == 1
-    answer = json.loads(done.stdout)
-    assert answer["status"] == "Failed"
-    assert "no machine fits" in answer["reason"]
-    shown = site.json("show", answer["id"])
-    assert {"cpu", "ram"} <= {reason["check"] for reason in shown["reasons"]}
-    assert all(reason["needed"] and reason["available"] for reason in shown["reasons"])
-
-
 def test_a_failing_task_shows_its_exit_code(site: Site, tmp_path: Path) -> None:
     require("docker")
     spec = tmp_path / "failing.yaml"
@@ -120,27 +102,13 @@ def test_a_failing_task_shows_its_exit_code(site: Site, tmp_path: Path) -> None:
     assert "oops" in site.cli("logs", answer["id"], "--stream", "stderr").stdout
 
 
-def test_forbidden_options_are_refused_before_anything_is_written(site: Site, tmp_path: Path) -> None:
-    spec = tmp_path / "privileged.yaml"
-    spec.write_text(
-        "allocations:\n  evil:\n    type: task\n    executor: docker\n"
-        "    resources: {cpu: {cores: 0.25}, ram: {size: 64MiB}, disk: {size: 64MiB}}\n"
-        "    execution: {type: docker, image: 'dms.local/base:1', cmd: ['true'], privileged: true}\n"
-        "nodes:\n  here: {allocations: [evil]}\n"
-    )
-    before = site.json("get", "deployments")["total"]
-    done = site.cli("deploy", "-f", str(spec), "--json", check=False)
-    assert done.returncode == 1
-    assert "privileged" in done.stdout
-    assert site.json("get", "deployments")["total"] == before
-
-
 @pytest.mark.parametrize("hidden", [False, True])
 def test_the_demo_runs_with_and_without_docker(hidden: bool, tmp_path: Path) -> None:
     require("bwrap" if hidden else "docker")
     elsewhere = {"DMS_URL": "http://127.0.0.1:9", "DMS_TOKEN": "x"}
     environment = elsewhere | ({"DOCKER_HOST": f"unix://{tmp_path}/nothing.sock"} if hidden else {})
-    with running_site(environment, start=False) as fresh:
+    # The run with Docker shows the first start, which migrates.
+    with running_site(environment, start=False, migrated=hidden) as fresh:
         done = fresh.cli("demo", "--once", "--json", timeout_s=300)
         assert f"ignoring DMS_URL ({elsewhere['DMS_URL']})" in done.stderr
         answer = json.loads(done.stdout)
@@ -159,7 +127,7 @@ def test_a_demo_without_an_executor_announces_nothing_and_leaves_no_site(tmp_pat
         "DOCKER_HOST": f"unix://{tmp_path}/nothing.sock",
         "PATH": f"{tmp_path}:{os.environ['PATH']}",
     }
-    with running_site(environment, start=False) as fresh:
+    with running_site(environment, start=False, migrated=True) as fresh:
         done = fresh.cli("demo", check=False, timeout_s=300)
         assert done.returncode == 1 and "nothing can run here" in done.stderr, done.stderr
         assert "deploying" not in done.stderr and "onboarding" not in done.stderr

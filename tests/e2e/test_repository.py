@@ -20,7 +20,7 @@ from tests.support.live.operations import (
 from tests.support.require import require
 from tests.support.site import Site
 
-COMPOSE = "services:\n  web:\n    build: {address}\n    command: sleep 600\n"
+COMPOSE = "services:\n  web:\n    build: {address}\n    command: sleep 600\n    init: true\n"
 
 
 @pytest.fixture(scope="module")

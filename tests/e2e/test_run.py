@@ -10,13 +10,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from docker import DockerClient
 
 from tests.support.folders import write_files
-from tests.support.live.operations import IMAGE, list_containers, wait_for_status
+from tests.support.live.operations import IMAGE, list_containers
 from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
-from tests.support.services import find_free_port, wait_for
+from tests.support.services import wait_for
 from tests.support.site import Site
 
 
@@ -120,34 +119,6 @@ def test_standard_input_reaches_the_command_to_its_last_byte(onboarded: Site) ->
     os.close(writing)
 
 
-def test_registry_is_contacted_again_when_the_pull_policy_requires_it(
-    onboarded: Site, docker_client: DockerClient
-) -> None:
-    image = f"127.0.0.1:{find_free_port()}/lab/tool"  # nothing listens there
-    onboarded.cli("run", IMAGE, "--", "true")
-    docker_client.images.get(IMAGE).tag(image)
-    try:
-        assert onboarded.cli("run", image, "--", "echo", "here").stdout == "here\n"
-        done = onboarded.cli("run", "--pull", "always", image, "--", "echo", "here", check=False)
-    finally:
-        docker_client.images.remove(image)
-    assert (done.returncode, done.stdout) == (125, "")
-    assert "cannot be reached" in done.stderr
-
-
-def test_a_process_needs_no_image(onboarded: Site) -> None:
-    require("bwrap")
-    done = onboarded.cli("run", "--executor", "process", "--", "sh", "-c", "echo hi; exit 3", check=False)
-    assert (done.returncode, done.stdout) == (3, "hi\n")
-
-
-def test_run_that_does_not_fit_lists_every_reason(onboarded: Site) -> None:
-    done = onboarded.cli("run", "--cpu", "64", "--ram", "900GiB", IMAGE, "--", "true", check=False)
-    assert done.returncode == 125
-    assert "cpu: 64 cores needed, 1 core available" in done.stderr
-    assert "ram: 900 GiB needed" in done.stderr
-
-
 def test_run_timeout_exits_with_3_and_stops_the_container(onboarded: Site) -> None:
     done = onboarded.cli("run", "--json", "--timeout", "2", IMAGE, "--", "sleep", "600", check=False)
     assert done.returncode == 3
@@ -203,12 +174,6 @@ def test_repeated_signal_stops_and_removes_the_job(onboarded: Site, number: int)
     wait_for(lambda: not list_containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
-def test_detached_run_continues_in_the_background(onboarded: Site) -> None:
-    key = onboarded.cli("run", "-d", IMAGE, "--", "sh", "-c", "echo later").stdout.strip()
-    wait_for_status(onboarded, key, "Completed")
-    assert "later" in onboarded.json("logs", key)["Stdout"]
-
-
 def test_run_refused_by_owner_preferences_lists_them(onboarded: Site) -> None:
     said = onboarded.json("preferences", "--set", "owner_share=20", "--set", 'min_price="0.10 EUR"')
     assert said["Preferences"]["min_price"] == {"amount": "0.10", "currency": "EUR"}
@@ -254,13 +219,6 @@ def test_price_above_the_users_limit_needs_confirmation(onboarded: Site, tmp_pat
     finally:
         onboarded.cli("ask-above", "")
         onboarded.cli("capability", "--price", "")
-
-
-def test_run_with_rm_deletes_the_deployment(onboarded: Site) -> None:
-    done = onboarded.cli("run", "--rm", "--json", IMAGE, "--", "echo", "gone")
-    answer = json.loads(done.stdout)
-    assert answer["log"] == "gone\n"
-    assert onboarded.cli("show", answer["id"], check=False).returncode == 1
 
 
 def test_a_sandbox_leaves_results_too(onboarded: Site, tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ allocations:
     execution:
       type: docker
       image: dms.local/base:1
-      cmd: ["sh", "-c", "while :; do echo tick; sleep 1; done"]
+      cmd: ["sh", "-c", "trap exit TERM; while :; do echo tick; sleep 1; done"]
 nodes:
   node1: {allocations: [one]}
 """
@@ -117,7 +117,9 @@ def test_ctrl_c_stops_following_a_log_and_leaves_the_service_running(odd: Site, 
 
 def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: Site, tmp_path: Path) -> None:
     file = tmp_path / "sleeper.yaml"
-    changed = TICKER.replace("while :; do echo tick; sleep 1; done", "sleep 600").replace("service", "task")
+    changed = TICKER.replace("while :; do echo tick; sleep 1; done", "sleep 600 & wait").replace(
+        "service", "task"
+    )
     file.write_text(changed.replace("ticker", "sleeper"))
     done = odd.cli("deploy", "-f", str(file), "--wait", "--timeout", "1", "--json", check=False)
     assert done.returncode == 3

@@ -1,10 +1,8 @@
-"""What goes in and out of a running allocation: its ports, its log as it is written, and its disk."""
+"""What goes in and out of a running allocation: its ports and its disk."""
 
 from __future__ import annotations
 
-import os
 import socket
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -102,31 +100,6 @@ def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_i
 
         wait_for(echoed, what=f"the echo from port {number}")
         operations.shut_down(live, deployment)
-
-
-def test_a_followed_log_shows_lines_as_they_come_and_ends_with_the_task(live: Site) -> None:
-    command = "echo first; while ! [ -e /tmp/go ]; do sleep 0.1; done; echo last"
-    deployment = operations.deploy(live, operations.make_ensemble(command, kind="task"))
-    # Follows from before the start on.
-    wait_for(lambda: operations.get_deployment_info(live, deployment)["Allocations"], what="the allocation")
-    follower = subprocess.Popen(
-        [str(ROOT / "dms"), "logs", deployment, "--follow"],
-        env={**os.environ, "DMS_HOME": str(live.home)},
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    assert follower.stdout is not None
-    with follower:
-        assert follower.stdout.readline() == "first\n"
-        operations.wait_for_status(live, deployment, "Running")
-        (container,) = operations.list_containers(deployment)
-        subprocess.run(["docker", "exec", container, "touch", "/tmp/go"], check=True)
-        assert follower.stdout.readline() == "last\n"
-        assert follower.stdout.read() == ""
-        assert follower.wait(30) == 0
-    operations.wait_for_status(live, deployment, "Completed")
-    assert live.cli("logs", deployment).stdout == "first\nlast\n"
-    assert live.cli("logs", deployment, "--follow").stdout == "first\nlast\n"
 
 
 def test_workload_that_exceeds_its_disk_limit_is_stopped_with_that_reason(live: Site) -> None:

@@ -18,10 +18,19 @@ import pytest
 
 from tests.e2e.judge.facts import silent_differences
 from tests.e2e.judge.sides import PATIENCE_S, on_site, with_compose
+from tests.launcher.newer.running import DOCKER, ENGINE_VARIABLE, PODMAN
 from tests.support.engine import is_podman
+from tests.support.rotation import rotate
 from workers.images import base
 
 CASES = Path(__file__).with_name("cases")
+
+
+def list_cases():
+    """Return the cases. Each engine starts at another one, so that the three engines of a release share all eight."""
+    names = sorted(folder.name for folder in CASES.iterdir())
+    first = {DOCKER: 1, PODMAN: 2}.get(os.environ.get(ENGINE_VARIABLE, ""), 0)
+    return rotate(names[first:] + names[:first], 3, others=pytest.mark.soak)
 
 
 def prepared(case, folder):
@@ -36,7 +45,7 @@ def prepared(case, folder):
 
 
 @pytest.mark.timeout(3 * PATIENCE_S)
-@pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
+@pytest.mark.parametrize("case", list_cases())
 def test_compose_file_behaves_as_in_docker_compose(case, site, docker_client, tmp_path, monkeypatch):
     engine = docker_client.api
     base.ensure_base_image(engine, timeout_s=PATIENCE_S)
