@@ -93,7 +93,7 @@ def test_stopped_dependent_job_waits_again_after_a_start(site):
 
 @pytest.fixture(scope="module")
 def service(site):
-    key = deploy(site, make_ensemble("sleep 600"), Name="serves")
+    key = deploy(site, make_ensemble("trap exit TERM; sleep 600 & wait"), Name="serves")
     waiter = submit(site, "behind", "true", "--after-end", "serves")
     yield key
     shut_down(site, waiter, key)

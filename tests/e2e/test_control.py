@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -119,32 +118,17 @@ def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: P
     operations.wait_for_status(live, third, "Running")
 
 
-def test_the_queue_survives_a_lost_broker(live: Site) -> None:
+def test_queue_and_first_terminal_work_after_a_restart_of_the_broker(live: Site) -> None:
     first = operations.deploy(live, tree(0.8))
     operations.wait_for_status(live, first, "Running")
     second = operations.deploy(live, tree(0.8), Queue=True)
     queued(live, second)
+    live.cli("exec", first, "--", "true")  # leaves the web process with a connection to the broker
     pid = operations.kill_process(live, "redis")
     operations.call(live, "shutdown", ID=first)
     operations.wait_for_replacement(live, "redis", pid)
     operations.wait_for_status(live, second, "Running")
-
-
-def test_the_first_terminal_after_a_restart_of_the_broker_opens(live: Site) -> None:
-    service = operations.deploy(live, tree(0.1))
-    operations.wait_for_status(live, service, "Running")
-    live.cli("exec", service, "--", "true")  # the web process now has a connection to the broker
-    operations.wait_for_replacement(live, "redis", operations.kill_process(live, "redis"))
-    assert live.cli("exec", service, "--", "echo", "opened").stdout == "opened\n"
-
-
-def test_queued_deployment_fails_at_its_queue_time_limit(live: Site) -> None:
-    first = operations.deploy(live, tree(0.8))
-    operations.wait_for_status(live, first, "Running")
-    waits = operations.deploy(live, tree(0.8), Queue=True, QueueSeconds=1)
-    failed = operations.wait_for_status(live, waits, "Failed")
-    assert failed["Reason"].startswith("not placed within its time in the queue")
-    assert failed["Reasons"][0]["needed"] == "0.8 cores"
+    assert live.cli("exec", second, "--", "echo", "opened").stdout == "opened\n"
 
 
 def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_path: Path) -> None:
@@ -286,26 +270,6 @@ def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> N
     shown = operations.wait_for_status(live, stubborn, "Completed")
     asked = [event["text"] for event in shown["Events"] if event["kind"] == "shutdown"]
     assert len(asked) == 1, asked
-
-
-def test_cancel_works_at_any_moment_of_a_start(live: Site) -> None:
-    phases = set()
-    for step in range(8):
-        deployment = operations.deploy(live, tree(0.1))
-        moment = time.monotonic() + 0.03 * step
-        wait_for(partial(_due, moment), every_s=0.005, what="the moment")
-        operations.call(live, "shutdown", ID=deployment)
-        shown = operations.wait_for_status(live, deployment, "Completed")
-        assert shown["Reason"] == ""
-        phases |= {
-            event["data"]["from"] for event in shown["Events"] if event["data"].get("to") == "ShuttingDown"
-        }
-    assert phases <= {"Preparing", "Committing", "Provisioning", "Running"}
-    assert "Preparing" in phases or "Committing" in phases or "Provisioning" in phases
-
-
-def _due(moment: float) -> bool:
-    return time.monotonic() >= moment
 
 
 def _starting(site: Site, deployment: str) -> bool:

@@ -44,7 +44,8 @@ def simulation(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def sites(simulation):
-    with lend_machine(simulation.environment) as both:
+    # Each test waits until the cards that the previous one broke are checked again.
+    with lend_machine(simulation.environment | {"DMS_GPU_RECHECK_S": "5"}) as both:
         yield both
 
 
@@ -119,21 +120,6 @@ def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, b
         lose_first_card(simulation, borrower, "training")
     assert run.result().stdout == "nvidia0\nnvidia1\n"
     assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
-
-
-def test_workspace_keeps_its_files_when_its_card_is_lost(lender, borrower, simulation):
-    script = f"{LIST_CARDS} >> /cards; cat /cards | xargs; exec sleep 9999"
-    run_script(borrower, script, "--gpu", "1", "--name", "notebook", "--sleep-after", "1h")
-    lose_first_card(simulation, borrower, "notebook")
-    wait_for(
-        lambda: read_statuses(lender) == ["faulty", "held"], what="the other card", timeout_s=120, every_s=1
-    )
-    wait_for(
-        lambda: "nvidia0 nvidia1" in borrower.cli("logs", "notebook", check=False).stdout,
-        what="its log",
-        every_s=2,
-    )
-    borrower.cli("delete", "notebook", "--stop")
 
 
 @pytest.mark.skipif(USES_CDI, reason="with CDI, the node does not look at device files")

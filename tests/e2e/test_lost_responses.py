@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.examples import is_soak
 from tests.support.live.operations import IMAGE, deploy, make_ensemble, query_column, remove_all_work
 from tests.support.lossy_proxy import run_lossy_proxy
 
@@ -29,10 +30,10 @@ def project(tmp_path):
 
 
 @pytest.mark.timeout(600)
-def test_fifty_submissions_create_fifty_jobs(site, proxy, laptop, project):
-    # The jobs wait for this one, which spares fifty containers.
+def test_each_submission_creates_one_job(site, proxy, laptop, project):
+    # The jobs wait for this one, which spares their containers.
     first = deploy(site, make_ensemble("trap exit TERM; while :; do sleep 1; done", kind="task"))
-    names = [f"job-{number:02}" for number in range(50)]
+    names = [f"job-{number:02}" for number in range(50 if is_soak() else 9)]
     for name in names:
         (project / "input").write_text(name)
         laptop.cli(

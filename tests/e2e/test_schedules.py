@@ -135,7 +135,7 @@ def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_i
         workers = [one["name"] for one in site.processes if one["name"].startswith("worker")]
         assert len(workers) == 2
         delays = (0, 0.02, 0.06, 0.15)
-        for after_s in delays if is_soak() else choose_cases(delays, 2):
+        for after_s in delays if is_soak() else choose_cases(delays, 1):
             finished(site, "tick", len(runs_of(site, "tick")) + 1)
             time.sleep(every - time.time() % every + after_s)  # until the due second
             for name, pid in [(name, kill_process(site, name)) for name in workers]:

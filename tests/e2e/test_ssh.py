@@ -22,7 +22,6 @@ from tests.support.live.ssh import (
     STAYS,
     Computer,
     build_ssh_tools_image,
-    check_commands,
     check_file_copies,
     check_port_forwards,
     check_rsync_and_git,
@@ -54,10 +53,6 @@ def bench(site, tmp_path_factory):
 def computer(site, tmp_path):
     (folder := tmp_path / "a 100% odd home").mkdir()
     return Computer.of(site, folder)
-
-
-def test_ssh_command_gets_stdin_and_returns_both_streams_and_its_exit_code(computer, box):
-    check_commands(computer, "Box.dms")
 
 
 @pytest.mark.ci

@@ -19,6 +19,7 @@ from tests.support.live.operations import deploy, make_ensemble, shut_down, wait
 from tests.support.live.ssh import STAYS, Computer
 from tests.support.programs import build_image
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 
 HOST = "twin.dms"
@@ -184,7 +185,7 @@ def computer(site, twin_image, tmp_path_factory):
     shut_down(site, deployment)
 
 
-@pytest.fixture(scope="module", params=["root", "ada"])
+@pytest.fixture(scope="module", params=rotate(["root", "ada"], 1, others=pytest.mark.soak))
 def connections(request, computer, sshd_settings, tmp_path_factory):
     """The connections of one user to sshd and to the deployment."""
     opened = []

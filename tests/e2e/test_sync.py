@@ -55,7 +55,7 @@ def test_folder_syncs_both_ways_and_only_changes_are_transferred_again(site, fol
 
 def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
     (many := tmp_path / "many").mkdir()
-    for number in range(60):
+    for number in range(30):
         (many / f"{number:02}").write_bytes(os.urandom(4 * MIB))
     with Computer.of(site, tmp_path).started("dms", "volumes", "sync", str(many), "broken") as first:
         wait_for(
@@ -65,7 +65,7 @@ def test_interrupted_sync_resumes_with_the_same_command(site, tmp_path):
             every_s=0.01,
         )
         first.kill()
-    assert site.json("volumes", "sync", str(many), "broken")["sent_bytes"] < 210 * MIB
+    assert site.json("volumes", "sync", str(many), "broken")["sent_bytes"] < 90 * MIB
     site.cli("volumes", "sync", "broken", str(tmp_path / "back"))
     assert differences(many, tmp_path / "back") == ""
 

@@ -16,7 +16,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
 pytestmark = pytest.mark.timeout(3600)
-COUNT = int(os.environ.get("DMS_ARRAY_TASKS", "200" if is_soak() else "36"))
+COUNT = int(os.environ.get("DMS_ARRAY_TASKS", "200" if is_soak() else "20"))
 INFO = "/dms/node/deployment/info/array"
 # Each run draws a mark, so a log and a result of two different runs cannot pass for one. Nine slow tasks fill all three
 # sites. So each site finishes some of the first nine, and the second nine leave time to kill one.

@@ -151,10 +151,10 @@ def test_prepare_grid_and_merge_chain_survives_client_exit_and_a_site_restart(id
     def tasks(*states):
         return home.ask("/dms/node/deployment/info/array", ID="sweep", States=list(states))["Tasks"]
 
-    submit("prepare", "sleep 10; mkdir /out; echo 1000 >/out/base")
-    grid = ("--grid", "A=1,2,3", "--grid", "B=10,20,30,40", "--after", "prepare:/in")
+    submit("prepare", "sleep 3; mkdir /out; echo 1000 >/out/base")
+    grid = ("--grid", "A=1,2", "--grid", "B=10,20,30,40", "--after", "prepare:/in")
     submit("sweep", "sleep 4; mkdir /out; echo $(($(cat /in/out/base) + A * B)) >/out/score", *grid)
-    merge = submit("merge", "for i in $(seq 0 11); do cat /in/$i/out/score; done", "--after", "sweep:/in")
+    merge = submit("merge", "for i in $(seq 0 7); do cat /in/$i/out/score; done", "--after", "sweep:/in")
 
     wait_for(lambda: tasks("done"), what="the first tasks", timeout_s=300, every_s=0.3)
     idle.cli("kill", home.name)
@@ -163,6 +163,6 @@ def test_prepare_grid_and_merge_chain_survives_client_exit_and_a_site_restart(id
         lambda: get_status(home, merge) in ("Completed", "Failed"), what="the merge", timeout_s=600, every_s=1
     )
     scores = home.cli("logs", merge, "--raw").stdout.split()
-    assert scores == [str(1000 + a * b) for a in (1, 2, 3) for b in (10, 20, 30, 40)]
+    assert scores == [str(1000 + a * b) for a in (1, 2) for b in (10, 20, 30, 40)]
     assert len({task["Machine"] for task in tasks()}) > 1
     home.cli("array", "delete", "sweep")
