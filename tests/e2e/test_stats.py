@@ -1,22 +1,27 @@
-"""What running work uses, as people see it in the command `stats` and in the charts."""
+"""What running work uses, as people see it in `stats` and in the charts, and what else is on the machine."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
 from typing import Any
 
+import docker
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, open_window
 from tests.support.live.operations import (
+    IMAGE,
+    PATIENCE_S,
     deploy,
     make_ensemble,
     shut_down,
     wait_for_status,
 )
 from tests.support.services import wait_for
-from tests.support.site import Site
+from tests.support.site import Site, running_site
+from workers.images import base
 
 BUSY = "while :; do :; done"
 
@@ -78,3 +83,20 @@ def test_the_charts_show_up_and_change_live(site: Site, browser: Browser) -> Non
         assert narrow.violations() == []
         assert narrow.overflow() <= 0
     shut_down(site, key)
+
+
+def test_worker_lists_an_external_container(docker_client: docker.DockerClient) -> None:
+    name = f"stranger-of-e2e-{os.getpid()}"
+    base.ensure_base_image(docker_client.api, timeout_s=PATIENCE_S)
+    with running_site({"DMS_FOREIGN_CHECK_S": "1"}) as site:
+        container = docker_client.containers.run(IMAGE, ["sleep", "1000"], detach=True, name=name)
+        try:
+
+            def find_rows() -> list[dict[str, Any]]:
+                rows = site.ask("/dms/node/container/list")["Containers"]
+                return [row for row in rows if row["Name"] == name and row["Running"]]
+
+            (row,) = wait_for(find_rows, timeout_s=30, what="the external container")
+            assert (row["ReadOnly"], row["Image"]) == (True, IMAGE)
+        finally:
+            container.remove(force=True)
