@@ -173,7 +173,7 @@ NOUNS: Final = {
 # The first screen. Its words are the ones that a new user knows.
 FEATURED_COMMANDS: Final = {
     "Run your work": {
-        "run": "Run one command in a container, and print its output.",
+        "run": "Run a script with its project, or a command in an image.",
         "deploy": "Deploy a compose file, and print its web address.",
         "apply": "Change a deployment to what its file says now.",
         "ps": "List what runs; --all adds what has ended.",

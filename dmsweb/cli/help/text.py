@@ -16,7 +16,7 @@ from dmsweb.cli.help.table import ALIASES, FEATURED_COMMANDS, FOR_DEVELOPERS, NO
 # Every command has these, so one line names them.
 COMMON = frozenset({"--json", "--home", "--url", "--token", "--output", "--help"})
 COMMON_LINE = "All commands take --json, -o wide, --home DIR, --url URL and --token TOKEN."
-FIRST_EXAMPLES = ("run --rm alpine echo hello", "deploy -f compose.yaml --wait")
+FIRST_EXAMPLES = ("run --gpu 1 train.py", "deploy -f compose.yaml --wait")
 
 
 class HelpEntries(NamedTuple):
@@ -83,11 +83,17 @@ def group_command_options(ctx: click.Context) -> dict[str, list[tuple[str, str]]
         {},
     )
     titles = {name: title for title, names in groups.items() for name in names.split()}
-    rows_by_title: dict[str, list[tuple[str, str]]] = {title: [] for title in groups}
-    for option in ctx.command.get_params(ctx):
-        if isinstance(option, click.Option) and COMMON.isdisjoint(option.opts):
-            title = next((titles[name] for name in option.opts if name in titles), "Options")
-            rows_by_title.setdefault(title, []).extend(filter(None, [option.get_help_record(ctx)]))
+    ranks = {name: rank for rank, name in enumerate(titles)}
+    options = [
+        option
+        for option in ctx.command.get_params(ctx)
+        if isinstance(option, click.Option) and COMMON.isdisjoint(option.opts)
+    ]
+    options.sort(key=lambda option: min(ranks.get(name, len(ranks)) for name in option.opts))
+    rows_by_title: dict[str, list[tuple[str, str]]] = {}
+    for option in options:
+        title = next((titles[name] for name in option.opts if name in titles), "Options")
+        rows_by_title.setdefault(title, []).extend(filter(None, [option.get_help_record(ctx)]))
     return {title: rows for title, rows in rows_by_title.items() if rows}
 
 

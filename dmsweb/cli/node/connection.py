@@ -86,17 +86,32 @@ def settle_consent(session: Session, mode: str | None, *, is_needed: bool) -> No
         ) from None
 
 
-def _ask_for_consent(session: Session) -> str | None:
-    # --yes does not silence this question, because it is no consent to a third party.
-    if session.json or not (sys.stdin.isatty() and sys.stderr.isatty()):
-        return None
+def is_at_terminal() -> bool:
+    """Say whether somebody could answer a question."""
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def list_consent_options(session: Session, mode: str | None) -> list[str]:
+    """Return the option that a command without a terminal needs in place of the question, if it needs one."""
+    if mode:
+        return [f"--connect {mode}"]
+    return ["--connect anywhere"] if _fetch_undecided_status(session) else []
+
+
+def _fetch_undecided_status(session: Session) -> answers.ConnectionResponse | None:
+    """Return the state of the connection if nobody has chosen a mode, and the caller may."""
     try:
         status = session.call("/dms/site/connection/get")
     except Refusal as refusal:
         if refusal.status == 403:  # the caller is no administrator
             return None
         raise
-    if status["Mode"]:
+    return None if status["Mode"] else status
+
+
+def _ask_for_consent(session: Session) -> str | None:
+    # --yes does not silence this question, because it is no consent to a third party.
+    if session.json or not is_at_terminal() or not (status := _fetch_undecided_status(session)):
         return None
     choices = consent.list_consent_choices(status["RelayURLs"])
     session.output.log(consent.QUESTION)

@@ -13,7 +13,7 @@ from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.cli.node.connection import connect_option, settle_consent
+from dmsweb.cli.node.connection import connect_option, is_at_terminal, list_consent_options, settle_consent
 from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import derive_site_state, get_state_label
@@ -256,6 +256,16 @@ def invite(
     session.show(response, lambda out: _print_invitation(out, response))
     if response.get("NeedsOnboarding"):
         propose_onboarding(session)
+    if not (can or want or connect_mode or session.json or is_at_terminal()):
+        _name_pooling_options(session, pool=pool, shared=shared)
+
+
+def _name_pooling_options(session: Session, *, pool: bool, shared: bool) -> None:
+    """Give the whole command for a pool between two homes, if this one has lacked a part of it."""
+    consent_options = list_consent_options(session, None)
+    if consent_options or not (pool or shared):
+        options = " ".join(["--pool", *(["--shared"] if shared else []), *consent_options])
+        session.output.log(f"\nTo pool with a site in another home, run: {DMS} machines invite {options}")
 
 
 def _print_worker_invitation(out: Output, response: answers.WorkerInviteResponse) -> None:
@@ -311,14 +321,16 @@ def join(session: Session, link: str, yes: bool, connect_mode: str | None) -> No
         place = f" at {', '.join(preview['Addresses'])}" if preview["Addresses"] else ""
         session.output.log(f"{preview['Name']} ({preview['DID']}){place} invites this site.")
         _print_mutual_grants(session.output, preview["Name"] or "the other site", "this site", preview)
+    needs_connection = preview["HasEndpoint"] or preview.get("Shared", False)
     if not yes and not (sys.stdin.isatty() and click.confirm("Join?", err=True)):
+        options = ["--yes", *(list_consent_options(session, connect_mode) if needs_connection else [])]
         raise Refusal(
             "consent_needed",
             "joining needs your consent; nothing has been changed",
-            hint=f"{DMS} machines join LINK --yes agrees",
+            hint=f"{DMS} machines join LINK {' '.join(options)} agrees",
             **preview,
         )
-    settle_consent(session, connect_mode, is_needed=preview["HasEndpoint"] or preview.get("Shared", False))
+    settle_consent(session, connect_mode, is_needed=needs_connection)
     response = session.call("/dms/node/peers/join", {"Link": link})
     session.show(response, lambda out: _print_join_result(out, response))
     if response.get("NeedsOnboarding"):

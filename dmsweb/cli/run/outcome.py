@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
@@ -48,6 +49,11 @@ def explain_failure(
         output.report_problem(document["reason"] or "failed")
         for line in dict.fromkeys(map(format_reason_line, document["reasons"])):
             output.log(f"  - {line}")
+        if document["reasons"] and not instances and _could_start_pooling(session):
+            output.log(
+                f"To use a friend's machine, ask for the link of `{DMS} machines invite --pool`, "
+                f"and run `{DMS} machines join LINK`."
+            )
     elif instances[0]["reason"] != "exit_code":
         output.report_problem(document["reason"] or "failed")
         for hint in dict.fromkeys(filter(None, (reason.get("hint") for reason in document["reasons"]))):
@@ -57,3 +63,13 @@ def explain_failure(
         output.print_problem({"detail": instances[0]["detail"], "hint": hint})
     elif at_terminal:  # a script gets only the command's own output
         print_placement_warnings(session, document.get("warnings", []), with_rights=True)
+
+
+def _could_start_pooling(session: Session) -> bool:
+    """Say whether the site knows no other one, and the caller is among those who look after that."""
+    try:
+        return not session.call("/dms/node/peers/list", {"Limit": 1})["Peers"]
+    except Refusal as refusal:
+        if refusal.status == 403:
+            return False
+        raise

@@ -61,10 +61,10 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 
 @cli_command(
     "run",
-    help="Run one command, show its log and return its exit code: run SCRIPT ARGS... with the script's project and "
-    "its packages, run IMAGE CMD..., without Docker run --executor process CMD..., or as a service of a compose "
-    "project run --service NAME CMD... All words after a script are its own. After an image, the command begins at "
-    "the first word that is neither an option nor the value of one.",
+    help="Run a script with its project and packages, or a command in an image. It shows the log, brings the results "
+    "back, and returns the exit code. All words after a script are its own.",
+    epilog="After an image, the command begins at the first word that is neither an option nor the value of one. "
+    "With --executor process or --service, give only the command.",
     cls=RunCommand,
 )
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[SCRIPT | IMAGE]")

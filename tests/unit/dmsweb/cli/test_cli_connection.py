@@ -101,6 +101,21 @@ def test_join_without_consent_says_how_to_give_it(dms):
     assert load_endpoint_settings().mode == ""
 
 
+def test_join_without_a_terminal_names_all_options_at_once(dms):
+    join = f"machines join {build_link_of_home_site()}"
+    assert "join LINK --yes --connect anywhere agrees" in dms(join, code=1)
+    assert "join LINK --yes --connect direct agrees" in dms(f"{join} --connect direct", code=1)
+    dms("machines connection direct")
+    assert "join LINK --yes agrees" in dms(join, code=1)
+
+
+def test_invite_without_a_terminal_names_all_options_at_once(dms):
+    assert dms("machines invite").rstrip().endswith("machines invite --pool --connect anywhere")
+    assert "invite --pool --shared --connect anywhere" in dms("machines invite --pool --shared")
+    assert "another home" not in dms("machines invite --pool --connect direct")
+    assert "another home" not in dms("machines invite --pool")
+
+
 def test_declined_join_stores_no_consent(dms, type_at_terminal):
     type_at_terminal("n\n")
     assert "nothing has been changed" in dms(

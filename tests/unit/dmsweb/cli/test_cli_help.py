@@ -103,6 +103,11 @@ def test_contract_example_includes_all_required_terms():
     assert _build_proposal(given).to_request()
 
 
+def test_help_of_run_begins_with_ten_options_for_a_training():
+    title, rows = next(iter(group_command_options(COMMANDS["dms run"]).items()))
+    assert (title, len(rows), rows[0][0]) == ("For a training", 10, "--gpu GPUS")
+
+
 def test_long_option_lists_are_fully_grouped():
     for path, ctx in COMMANDS.items():
         groups = group_command_options(ctx)
