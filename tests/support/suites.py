@@ -1,7 +1,7 @@
 """A plugin of pytest that gives each test the marker of its suite, and makes `quick` the default.
 
 A unit test is `quick` unless it is marked `slow`, which makes it `ci`, or `long`. Other tests are marked by hand.
-`.ci/release` runs all tests but those marked `soak`.
+`.ci/release` runs the rest, and the randomized tests once more, with more examples and another seed.
 """
 
 from __future__ import annotations
@@ -18,15 +18,19 @@ from tests.support.examples import is_soak
 
 QUICK, CI = "quick", "ci"
 MODULE_MARKERS = re.compile(r"^pytestmark = (\[\n.*?^\]|[^\n]*)", re.MULTILINE | re.DOTALL)
+IS_RANDOMIZED = re.compile(
+    r"\b(count_examples|get_search_length|get_search_seed|is_soak|support\.rotation)\b"
+)
 LARGER_SUITES = """\
 This was the quick suite. The larger ones need root, and install Debian packages (see CONTRIBUTING.md):
   .ci/run              adds linters, types, the slower unit tests, a browser and several sites
-  .ci/release          runs all tests; it takes hours, and resumes after an interruption
+  .ci/release          runs the remaining tests, and resumes after an interruption
   .ci/release --soak   runs the random searches at their full length"""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--times", action="store_true", help="record the modules' times in tests/times.csv")
+    parser.addoption("--beyond-ci", action="store_true", help="leave out what .ci/run runs in the same way")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -53,9 +57,18 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not is_soak():
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak")])
-        items[:] = [item for item in items if not item.get_closest_marker("soak")]
+    unwanted = set() if is_soak() else {item for item in items if item.get_closest_marker("soak")}
+    if config.getoption("beyond_ci"):
+        unwanted.update(filter(_repeats_ci_run, items))
+    config.hook.pytest_deselected(items=list(unwanted))
+    items[:] = [item for item in items if item not in unwanted]
+
+
+def _repeats_ci_run(item: pytest.Item) -> bool:
+    if not (item.get_closest_marker(QUICK) or item.get_closest_marker(CI)):
+        return False
+    is_property_test = getattr(getattr(item, "obj", None), "is_hypothesis_test", False)
+    return not (is_property_test or IS_RANDOMIZED.search(read_source(get_module(item.path))))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -22,7 +22,7 @@ CAPACITY = Capacity(jobs=3, sites=7)
 LAUNCHER = """
 import signal, sys, pytest
 signal.signal(signal.SIGINT, signal.default_int_handler)
-sys.exit(pytest.main([word for word in sys.argv[1:] if word not in ("--database=sqlite", "-n0")]))
+sys.exit(pytest.main([word for word in sys.argv[1:] if word not in ("--database=sqlite", "--beyond-ci", "-n0")]))
 """
 ENDLESS_TEST = """
 import pathlib, signal, subprocess, pytest

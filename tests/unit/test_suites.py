@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import importlib
 import re
+import subprocess
+import sys
 from fnmatch import fnmatchcase
 
 import pytest
 
+from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import PACKAGES
 from tests.launcher.packages import GROUPS
 from tests.launcher.parts import list_modules, load_parts, read_source
@@ -63,6 +66,14 @@ def test_a_part_names_modules_and_packages_that_exist(part):
         matching = (module for module in MODULES if fnmatchcase(module, pattern))
         assert any(part in load_parts().find_parts(module) for module in matching), pattern
     assert set(part.packages) <= set(GROUPS)
+
+
+@pytest.mark.slow
+def test_release_run_repeats_only_the_randomized_tests_of_ci():
+    modules = ["tests/unit/test_layout.py", "tests/unit/deployments/spec/ensemble/test_properties.py"]
+    command = [sys.executable, "-m", "pytest", "-n0", "--collect-only", "--beyond-ci", *modules]
+    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert [module for module in modules if module in listed] == modules[1:]
 
 
 def test_only_unit_tests_are_marked_as_slow_or_long():

@@ -31,6 +31,8 @@ class JobProcess:
         command = [sys.executable, "-m", "tests.launcher", f"--database={job.part.database}"]
         if job.part.engine:
             command.append(f"--engine={job.part.engine}")
+        if not job.part.is_repeat:
+            command.append("--beyond-ci")
         command += ["-n0", "--continue-on-collection-errors", f"--junit-xml={self._report}"]
         command += sorted(f"tests/{module.path}" for module in job.modules)
         with self.log.open("wb") as log:
