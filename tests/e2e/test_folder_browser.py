@@ -10,11 +10,19 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor, wait_for_deployment_page
-from tests.e2e.test_scripts import VERSION, official_image  # noqa: F401
 from tests.support.folders import write_files
 from tests.support.live.operations import wait_for_status
-from tests.support.python_jobs import write_wheel
+from tests.support.python_jobs import tag_official_image, write_wheel
 from tests.support.require import require
+
+# No such release exists, so the test cannot replace an image that somebody has pulled.
+VERSION = "3.98"
+
+
+@pytest.fixture
+def official_image():
+    with tag_official_image(VERSION):
+        yield
 
 
 @pytest.fixture

@@ -5,16 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from dmsweb.client import Client
-from tests.support.engine import connect_to_engine
 from tests.support.folders import write_files
-from tests.support.python_jobs import PYTHON, write_wheel
-from tests.support.require import ROOT, require
+from tests.support.python_jobs import tag_official_image, write_wheel
+from tests.support.require import ROOT
 from tests.support.site import Site
 
 pytestmark = pytest.mark.ci
@@ -30,11 +28,8 @@ pathlib.Path("out/result").write_text(" ".join([alpha.VERSION, os.environ.get("R
 
 @pytest.fixture(scope="module", autouse=True)
 def official_image() -> Iterator[None]:
-    require("docker")
-    with closing(connect_to_engine()) as engine:
-        engine.images.get(PYTHON.build()).tag(f"python:{VERSION}")
+    with tag_official_image(VERSION):
         yield
-        engine.images.remove(f"python:{VERSION}", force=True)
 
 
 @pytest.fixture

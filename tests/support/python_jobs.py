@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 import zipfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from tests.support.apps.image import Image
 from tests.support.apps.installed import PyPI
+from tests.support.engine import connect_to_engine
+from tests.support.require import require
 
 # The package uv brings the system libraries that its program needs, and that the official image has.
 PYTHON = Image(
@@ -85,3 +88,15 @@ def write_wheel(
 def publish_wheel(index: Path, name: str, version: str, **details) -> Path:
     """Write a wheel into the folder of an index."""
     return write_wheel(index / re.sub(r"[-_.]+", "-", name).lower(), name, version, **details)
+
+
+@contextmanager
+def tag_official_image(version: str) -> Iterator[None]:
+    """Give the stand-in the name `python:VERSION`. Modules run side by side, so each needs a version of its own."""
+    require("docker")
+    with closing(connect_to_engine()) as engine:
+        engine.images.get(PYTHON.build()).tag(f"python:{version}")
+        try:
+            yield
+        finally:
+            engine.images.remove(f"python:{version}", force=True)
