@@ -118,7 +118,9 @@ class Output:
         rich_table = RichTable(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
         for index, header in enumerate(table.headers):
             # People copy the name in the first column into the next command, so it is never wrapped.
-            rich_table.add_column(header, overflow="fold", no_wrap=index == 0)
+            rich_table.add_column(
+                Text(replace_control_characters(header)), overflow="fold", no_wrap=index == 0
+            )
         for row in table.rows:
             rich_table.add_row(*(Text(replace_control_characters(cell)) for cell in row))
         Console(no_color="NO_COLOR" in os.environ or None, highlight=False).print(rich_table)
