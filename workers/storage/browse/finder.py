@@ -3,21 +3,32 @@
 from __future__ import annotations
 
 import fnmatch
+import heapq
+import json
 import os
 import posixpath
 import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final, TypedDict
+from typing import IO, Final, TypedDict
 
-from workers.storage.browse.tree import FOLDER, FileFacts, FolderEntry, Tree, build_file_facts
+from workers.storage.browse.tree import (
+    FOLDER,
+    FileFacts,
+    FileOperationError,
+    FolderEntry,
+    Tree,
+    build_file_facts,
+)
 
 # For each pattern, so that many files of one kind hide none of another.
 MATCHES_MAX: Final = 500
 # Each level keeps two handles open.
 DEPTH_MAX: Final = 64
 SEARCH_S: Final = 20.0
+REQUEST_MAX_BYTES: Final = 256 << 10
+PATTERNS_MAX: Final = 16
 
 
 class FindRequest(TypedDict):
@@ -25,6 +36,16 @@ class FindRequest(TypedDict):
 
     patterns: list[str]
     skipped: list[str]
+
+
+def read_find_request(source: IO[bytes]) -> FindRequest:
+    """Read one line of JSON. A guest may have sent it, and this program runs outside of the guest's limits."""
+    with suppress(ValueError, RecursionError):
+        match json.loads(source.readline(REQUEST_MAX_BYTES)):
+            case {"patterns": list(patterns), "skipped": list(skipped)} if len(patterns) <= PATTERNS_MAX:
+                if all(isinstance(text, str) for text in (*patterns, *skipped)):
+                    return {"patterns": patterns, "skipped": skipped}
+    raise FileOperationError("malformed", "the search is invalid or too large")
 
 
 def find_tree_files(tree: Tree, path: str, request: FindRequest) -> FileFacts:
@@ -36,16 +57,15 @@ def find_tree_files(tree: Tree, path: str, request: FindRequest) -> FileFacts:
     if place.kind != "folder":
         return build_file_facts(place)
     search = Search(tree, path, request)
-    matches: dict[int, list[FileFacts]] = {}
-    for pattern, facts in search.walk_folder(place.folder, place.name, ""):
-        matches.setdefault(pattern, []).append(facts)
-    entries = [
-        facts
-        for group in matches.values()
-        for facts in sorted(group, key=lambda facts: facts["changed"])[-MATCHES_MAX:]
-    ]
-    total = sum(map(len, matches.values())) + search.has_gaps
-    return build_file_facts(place) | {"total": total, "entries": entries}
+    newest: dict[int, list[tuple[int, int, FileFacts]]] = {}
+    count = 0
+    for count, (pattern, facts) in enumerate(search.walk_folder(place.folder, place.name, ""), 1):
+        heap = newest.setdefault(pattern, [])
+        heapq.heappush(heap, (facts["changed"], count, facts))
+        if len(heap) > MATCHES_MAX:
+            heapq.heappop(heap)
+    entries = [facts for heap in newest.values() for _, _, facts in sorted(heap)]
+    return build_file_facts(place) | {"total": count + search.has_gaps, "entries": entries}
 
 
 class Search:
@@ -60,7 +80,7 @@ class Search:
 
     def walk_folder(self, above: int, name: str, prefix: str) -> Iterator[tuple[int, FileFacts]]:
         """Yield the matches in and below a folder, each with the index of its pattern."""
-        if prefix.count("/") > DEPTH_MAX or time.monotonic() > self._deadline:
+        if prefix.count("/") > DEPTH_MAX:
             self.has_gaps = True
             return
         try:
@@ -76,6 +96,9 @@ class Search:
     def _walk_children(self, handle: int, prefix: str) -> Iterator[tuple[int, FileFacts]]:
         with os.scandir(handle) as children:
             for child in children:
+                if time.monotonic() > self._deadline:
+                    self.has_gaps = True
+                    return
                 name = child.name
                 if child.is_dir(follow_symlinks=False):
                     if self._skipped.isdisjoint((name, posixpath.join(self._top, prefix + name))):

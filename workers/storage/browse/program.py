@@ -29,7 +29,7 @@ from typing import IO, Any, Final
 from workers.storage.browse.account import map_id_to_host, resolve_container_account
 from workers.storage.browse.agent import serve_ssh_agent
 from workers.storage.browse.editor import serve_edit_requests
-from workers.storage.browse.finder import find_tree_files
+from workers.storage.browse.finder import find_tree_files, read_find_request
 from workers.storage.browse.packer import pack_tree_path, read_file_chunks
 from workers.storage.browse.scanner import scan_results
 from workers.storage.browse.sftp import SftpServer
@@ -193,7 +193,7 @@ def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
             facts["workdir"] = document["workdir"]
         out.respond(facts)
     elif action == "find":
-        out.respond(find_tree_files(tree, path, json.loads(sys.stdin.buffer.readline())))
+        out.respond(find_tree_files(tree, path, read_find_request(sys.stdin.buffer)))
     elif action == "read":
         out.respond(*read_file_range(tree, path, *numbers))
     elif action == "pack":

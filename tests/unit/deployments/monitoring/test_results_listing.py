@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import io
+import json
 import os
 import random
 from pathlib import Path
+
+import pytest
 
 from deployments.monitoring.results.listing import (
     FILES_MAX,
@@ -14,8 +18,8 @@ from deployments.monitoring.results.listing import (
     list_stored_files,
 )
 from deployments.spec.formats.entries import FILE, BundleEntry
-from workers.storage.browse.finder import find_tree_files
-from workers.storage.browse.tree import FOLDER, Tree
+from workers.storage.browse.finder import PATTERNS_MAX, REQUEST_MAX_BYTES, find_tree_files, read_find_request
+from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 
 
 def make_folder(*entries: PathInfo, total: int | None = None) -> PathInfo:
@@ -84,3 +88,15 @@ def test_impossible_times_of_files_are_clamped():
     folder = make_folder(make_entry("early", -(2**62)), make_entry("late", 2**62))
     listing = list_result_files({"out": "/out"}, {"/out": folder}.get)
     assert [file.changed_at.year for file in listing.files] == [3000, 1970]
+
+
+def test_search_request_is_bounded_and_checked():
+    def read(request):
+        return read_find_request(io.BytesIO(f"{json.dumps(request)}\n".encode()))
+
+    valid = {"patterns": ["*.csv"], "skipped": [".venv"]}
+    assert read(valid) == valid
+    too_many, too_long = ["*"] * (PATTERNS_MAX + 1), ["a" * REQUEST_MAX_BYTES]
+    for change in ({"patterns": too_many}, {"skipped": too_long}, {"patterns": [1]}, {"skipped": None}):
+        with pytest.raises(FileOperationError, match="invalid or too large"):
+            read(valid | change)
