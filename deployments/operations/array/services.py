@@ -25,7 +25,11 @@ from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
 from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits, mount_results
 from deployments.messages import After
 from deployments.models import ARRAY_SERIES_PREFIX, Array, ArrayTask, Deployment
-from deployments.operations.array.rules.tasks import ArrayTaskSet, require_only_tasks
+from deployments.operations.array.rules.tasks import (
+    ArrayTaskSet,
+    require_bounded_commands,
+    require_only_tasks,
+)
 from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.placement.bids.services.bidding import compute_demand
 from deployments.placement.consent.rules import Machines
@@ -83,7 +87,7 @@ def submit_array(
     now: datetime,
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
-    ensemble, name_owners = _prepare_ensemble(owner, node, submitted, options)
+    ensemble, name_owners = _prepare_ensemble(owner, node, submitted, tasks, options)
     name = validate_deployment_name(derive_deployment_name(ensemble, options.name))
     waits = build_waits(owner, name, ensemble, options.after)
     with transaction.atomic():
@@ -120,7 +124,7 @@ def submit_array(
 
 
 def _prepare_ensemble(
-    owner: Identity, node: Node, submitted: SubmittedFile, options: ArrayOptions
+    owner: Identity, node: Node, submitted: SubmittedFile, tasks: ArrayTaskSet, options: ArrayOptions
 ) -> tuple[Ensemble, NameOwners]:
     """Return the ensemble that an array stores, and whose names it uses. Raise Refusal if it could never run."""
     require_free_disk()
@@ -128,6 +132,7 @@ def _prepare_ensemble(
     name_owners = resolve_name_owners(owner, ensemble)
     ensemble = pin_dataset_versions(owner, ensemble, name_owners)
     require_only_tasks(ensemble)
+    require_bounded_commands(ensemble, tasks.grid)
     require_deployable(owner, node, apply_site_defaults(owner, ensemble, name_owners)[0], name_owners)
     require_no_new_network_shares(ensemble)
     require_external_volumes(owner, ensemble)
@@ -248,7 +253,7 @@ def continue_array(
     if dict(array.tasks.values_list("index", "line")) != tasks.lines:
         detail = f"{array.name} has other indices, lines or values"
         raise Refusal("invalid_array", detail, status=422, hint="submit a new array")
-    ensemble, name_owners = _prepare_ensemble(by, array.orchestrator, submitted, options)
+    ensemble, name_owners = _prepare_ensemble(by, array.orchestrator, submitted, tasks, options)
     with transaction.atomic():
         array, retried = retry_array(array, by=by, agreed=options.agreed)
         if not retried:

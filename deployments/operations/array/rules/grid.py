@@ -73,6 +73,11 @@ class ParameterGrid:
             chosen.append((name, values[place]))
         return dict(reversed(chosen))
 
+    def measure_added_chars(self, words: Iterable[str]) -> int:
+        """Return how many characters the longest values put into the words of a command."""
+        longest = {name: max(map(len, values)) for name, values in self.axes}
+        return sum(longest.get(name, 0) for word in words for name in _PLACEHOLDER.findall(word))
+
     def expand_words(self, words: Iterable[str]) -> list[str]:
         """Return the words of a command, each in all the forms that it has in the tasks."""
         expanded: list[str] = []

@@ -21,6 +21,7 @@ INDEX: Final = "DMS_ARRAY_INDEX"
 LINE: Final = "DMS_ARRAY_LINE"
 COUNT: Final = "DMS_ARRAY_COUNT"
 LINE_MAX_BYTES: Final = 8_192
+ADDED_CHARS_MAX: Final = 65_536
 NAME_LENGTH: Final = 50
 FORMAT_HINT: Final = "write 0-99, 1,5,7 or 0-99:10; %20 at the end lets 20 run at once"
 _RANGE: Final = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
@@ -143,6 +144,17 @@ def require_only_tasks(ensemble: Ensemble) -> None:
                 f"{name} is a service, which never ends: an array needs tasks",
                 f"write `type: task` in allocations.{name}",
             )
+
+
+def require_bounded_commands(ensemble: Ensemble, grid: ParameterGrid) -> None:
+    """Raise Refusal if the grid's values would swell the commands. Each task stores its own, without another check."""
+    workloads = (spec.workload for spec in ensemble.allocations.values())
+    words = (word for workload in workloads for word in (*workload.entrypoint, *workload.cmd))
+    if grid.measure_added_chars(words) > ADDED_CHARS_MAX:
+        raise build_invalid_array_refusal(
+            f"the values of the grid add more than {ADDED_CHARS_MAX:,} characters to the command",
+            "let the program read them from its variables",
+        )
 
 
 def format_task_name(array: str, index: int) -> str:

@@ -419,3 +419,10 @@ def test_only_the_owner_continues_an_array_and_only_with_its_tasks(site, person,
     with pytest.raises(Refusal) as refused:
         batch(site, indices, person, Continues=array.key)
     assert (refused.value.code, array.row.ended) == (code, True)
+
+
+def test_grid_whose_values_would_swell_the_command_is_refused(site):
+    Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
+    with pytest.raises(Refusal, match="characters to the command"):
+        batch(site, "", **make_sweep("{LR}" * 200) | {"Grid": [f"LR=1,{'9' * 400}"]})
+    assert not Array.objects.exists()
