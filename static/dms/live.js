@@ -86,13 +86,20 @@ function addressOf(element) {
   return url.pathname + url.search;
 }
 
+// Each address has one timer. Otherwise every change would start another endless chain of fetches.
+const soonTimers = new Map();
+function refreshSoon(url) {
+  clearTimeout(soonTimers.get(url));
+  soonTimers.set(url, setTimeout(refresh, AGAIN_MS, url));
+}
+
 function morph(url, fresh) {
   for (const element of targets()) {
     if (addressOf(element) !== url) continue;
     const next = fresh.getElementById(element.id);
     if (!next) continue;
     // The site has more to read than one request has time for.
-    if ("liveAgain" in next.dataset) setTimeout(refresh, AGAIN_MS, url);
+    if ("liveAgain" in next.dataset) refreshSoon(url);
     if (next.dataset.say && next.dataset.say !== element.dataset.say) {
       document.getElementById("said").textContent = next.dataset.say;
     }
