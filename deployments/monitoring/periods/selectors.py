@@ -6,9 +6,10 @@ A timeline cannot tell that. It lacks what a lent machine did while this site wa
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from operator import attrgetter
 from typing import Final
 from uuid import UUID
 
@@ -73,6 +74,41 @@ def load_job_periods(deployment: Deployment, now: datetime) -> JobPeriods:
     if runs and deployment.events.count() >= NUMBERS.deployment_events_max:
         since = min(run.start for run in runs)  # earlier runs may be forgotten, and must not count as waiting
     return build_periods(runs, [*changes, *local.changes, *lent.changes], since, until)
+
+
+def sum_run_times(keys: Collection[str], now: datetime) -> dict[str, float]:
+    """Return for how many seconds each of many jobs has run, without a query for each."""
+    runs = defaultdict[str, list[Period]](list)
+    attempts = AllocationAttempt.objects.filter(allocation__deployment__in=keys).order_by("started_at")
+    downtimes: dict[UUID, list[Downtime]] = {}
+    for key, completed_at, node_id, start, end, cause in attempts.values_list(
+        "allocation__deployment",
+        "allocation__deployment__completed_at",
+        "allocation__node",
+        "started_at",
+        "ended_at",
+        "cause",
+    ):
+        if start:
+            if node_id not in downtimes:  # this is the node's earliest attempt
+                downtimes[node_id] = list_downtimes(node_id, start, now)
+            run = Period(PeriodState.RUNNING, start, end or completed_at or now, None)
+            runs[key] += cut_out(run, _list_standstills(run, cause, downtimes[node_id]))
+    spans = Charge.objects.filter(subject__in=keys, given=False, kind=ChargeKind.WORK).order_by()
+    for key, start_second, end_second in spans.values_list("subject", "start", "end"):
+        ended_at = now if end_second == OPEN else from_epoch_second(end_second)
+        runs[key].append(Period(PeriodState.RUNNING, from_epoch_second(start_second), ended_at, None))
+    return {key: _measure_union(job_runs) for key, job_runs in runs.items()}
+
+
+def _measure_union(runs: Iterable[Period]) -> float:
+    """Return the seconds that any run covers. The tasks of one job may run at the same time."""
+    seconds, covered_until = 0.0, None
+    for run in sorted(runs, key=attrgetter("start")):
+        start = max(run.start, covered_until or run.start)
+        covered_until = max(start, run.end)
+        seconds += (covered_until - start).total_seconds()
+    return round(seconds, 3)
 
 
 def _find_end_time(deployment: Deployment) -> datetime | None:

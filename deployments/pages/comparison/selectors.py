@@ -1,11 +1,9 @@
-"""Finds the runs to compare, and reads their parameters and durations. No query is made for each run."""
+"""Finds the runs to compare, and reads their parameters. No query is made for each run."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Final
 
 from django.db.models import Q, QuerySet
@@ -15,10 +13,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.checks import find_capability_refusal
 from deployments.access.sharing.values import may_read_values
-from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.spans import OPEN, from_epoch_second
 from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
-from deployments.models import ARRAY_SERIES_PREFIX, AllocationAttempt, Array, ArrayTask, Charge, Deployment
+from deployments.models import ARRAY_SERIES_PREFIX, Array, ArrayTask, Deployment
 from deployments.pages.comparison.rules.parameters import list_parameters
 from deployments.pages.listing import COLUMNS_READ
 from deployments.rules.states import SHELL_OF
@@ -125,25 +121,3 @@ def load_parameters(identity: Identity, jobs: Iterable[Deployment]) -> dict[str,
             ).items()
         }
     return parameters
-
-
-def sum_run_times(keys: Collection[str], now: datetime) -> dict[str, float]:
-    """Return for how many seconds each job has run in all its attempts, here and on lent machines."""
-    spans = defaultdict[str, list[tuple[datetime, datetime]]](list)
-    attempts = AllocationAttempt.objects.filter(allocation__deployment__in=keys).order_by()
-    for key, started_at, ended_at in attempts.values_list("allocation__deployment", "started_at", "ended_at"):
-        if started_at:
-            spans[key].append((started_at, ended_at or now))
-    charges = Charge.objects.filter(subject__in=keys, given=False, kind=ChargeKind.WORK).order_by()
-    for key, start, end in charges.values_list("subject", "start", "end"):
-        spans[key].append((from_epoch_second(start), now if end == OPEN else from_epoch_second(end)))
-    return {key: _measure_union(job_spans) for key, job_spans in spans.items()}
-
-
-def _measure_union(spans: list[tuple[datetime, datetime]]) -> float:
-    """Return the seconds that any span covers. The tasks of one job may run at the same time."""
-    seconds, covered_until = 0.0, min(spans)[0]
-    for start, end in sorted(spans):
-        seconds += max(0.0, (end - max(start, covered_until)).total_seconds())
-        covered_until = max(covered_until, end)
-    return round(seconds, 3)

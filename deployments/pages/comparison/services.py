@@ -13,6 +13,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
+from deployments.monitoring.periods.selectors import sum_run_times
 from deployments.pages.comparison.rules.goals import Goal
 from deployments.pages.comparison.rules.parameters import (
     drop_repeated_parameters,
@@ -36,7 +37,6 @@ from deployments.pages.comparison.selectors import (
     load_parameters,
     select_named_runs,
     select_project_runs,
-    sum_run_times,
 )
 from deployments.pages.comparison.summaries import SummaryLoader
 from deployments.pages.listing import build_deployment_rows

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -68,7 +69,9 @@ class _Source:
     @property
     def revision(self) -> str:
         # A later release may read more formats, and a finished job's last line needs no line break.
-        return f"{RELEASE}:{self.digest}:{self.status}"
+        # The version is still that of an earlier attempt while the results of the last one are on their way.
+        parts = f"{RELEASE}:{self.digest}:{self.allocation_id}:{self.attempt}:{self.status}"
+        return hashlib.sha256(parts.encode()).hexdigest()
 
     @property
     def cache_key(self) -> str:
@@ -153,9 +156,14 @@ class SummaryLoader:
             return RunSummary(), False
         results = JobResults(allocation, self._identity, source=self._source, remote_addr=self._remote_addr)
         has_ended = allocation.status in ALLOCATION_TERMINAL
+        if has_ended and get_results_source().awaited(allocation):
+            # A job that has failed or was stopped may have a copy from the time when it ran.
+            known = replace(previous, notes=[], is_reading=False)
+            if results.saved:
+                known = summarize_metrics(load_job_metrics(results))
+            is_reading = known.is_reading or _are_results_due(allocation)
+            return replace(known, notes=[AWAITED, *known.notes], is_reading=is_reading), False
         if has_ended and results.reader is None:
-            if get_results_source().awaited(allocation):
-                return replace(previous, notes=[AWAITED], is_reading=_are_results_due(allocation)), False
             versions = ResultsVersion.objects.filter(pk__in=[source.version_id], digest="")
             notes = [DELETED] if versions.filter(size_bytes__gt=0).exists() else []
             return RunSummary(notes=notes), versions.exists()

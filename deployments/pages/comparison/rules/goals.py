@@ -17,52 +17,17 @@ class Goal(StrEnum):
 
 
 LOWER_IS_BETTER: Final = (
-    *(
-        "loss",
-        "losses",
-        "logloss",
-        "crossentropy",
-        "nll",
-        "perplexity",
-        "ppl",
-        "bpc",
-        "bpb",
-        "cost",
-        "regret",
-    ),
+    *("loss", "losses", "logloss", "crossentropy", "nll", "perplexity", "ppl", "bpc", "bpb"),
+    *("cost", "regret"),
     *("error", "err", "mse", "rmse", "mae", "mape", "msle", "wer", "cer", "fid", "lpips", "brier"),
 )
 # Those that sum up a model best come first.
 HIGHER_IS_BETTER: Final = (
-    *(
-        "fitness",
-        "map",
-        "accuracy",
-        "acc",
-        "f1",
-        "auc",
-        "auroc",
-        "auprc",
-        "ap",
-        "miou",
-        "iou",
-        "dice",
-        "bleu",
-    ),
+    *("fitness", "map", "accuracy", "acc", "f1", "auc", "auroc", "auprc", "ap"),
+    *("miou", "iou", "dice", "bleu"),
     *("rouge", "psnr", "ssim", "r2", "mcc", "ndcg", "mrr", "pearson", "spearman", "correlation", "match"),
-    *(
-        "reward",
-        "rewards",
-        "rew",
-        "return",
-        "returns",
-        "success",
-        "score",
-        "top1",
-        "top5",
-        "precision",
-        "recall",
-    ),
+    *("reward", "rewards", "rew", "return", "returns", "success", "score"),
+    *("top1", "top5", "precision", "recall"),
 )
 # These make a figure about a metric, or its opposite: loss_scale, reward_std, neg_mean_squared_error.
 MODIFIERS: Final = frozenset(
@@ -103,7 +68,9 @@ def choose_default_metric(run_counts: Mapping[str, int]) -> str:
     def rank(name: str) -> tuple[bool, bool, bool, int, int]:
         words = {*_collect_words(name), *split_name_words(name)}
         is_validation = bool(words & VALIDATION_WORDS) or ULTRALYTICS_PREFIX in name
-        position = next(position for position, word in enumerate(telling) if word in words)
+        # dice_loss is a loss, although dice is a score.
+        own_words = words.intersection(LOWER_IS_BETTER) or words
+        position = next(position for position, word in enumerate(telling) if word in own_words)
         # mAP50-95 is the main figure beside mAP50. Otherwise the shorter name is the total: loss, not box_loss.
         length = 0 if "95" in words else len(name)
         return 2 * run_counts[name] < most, not is_validation, "test" not in words, position, length

@@ -29,17 +29,14 @@ SECRET_PARTS: Final = ("secret", "password", "passwd", "passphrase")
 
 
 def list_parameters(workload: Workload) -> dict[str, str]:
-    """Return the variables, the options by their names without dashes, the other arguments, and the image.
-
-    A table gets passed on, so a value is hidden if its name is that of a secret, even where it was given as plain text.
-    """
+    """Return the variables, the options by their names without dashes, the other arguments, and the image."""
     variables = parse_variables(workload.environment)
     parameters = {name: value for name, value in variables.items() if name not in SITE_VARIABLES}
     for name, value in _iter_arguments(_unwrap_shell([*workload.entrypoint, *workload.cmd])):
         parameters[name] = f"{parameters[name]} {value}" if name in parameters else value
     if workload.image:
         parameters.setdefault("image", workload.image)
-    return {name: _hide_secret(name, value) for name, value in parameters.items()}
+    return parameters
 
 
 def _unwrap_shell(words: list[str]) -> list[str]:
@@ -74,11 +71,15 @@ def _hide_secret(name: str, value: str) -> str:
 
 
 def keep_differences(parameters_by_run: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
-    """Return for each run those of its parameters that are not the same in all runs."""
+    """Return for each run those of its parameters that are not the same in all runs.
+
+    A table gets passed on, so a value is hidden if its name is that of a secret, even where it was given as plain text.
+    That comes last, because a name such as `label_key` may still be all that tells the runs apart.
+    """
     first, *others = parameters_by_run.values() or [{}]
     common = {name for name, value in first.items() if all(other.get(name) == value for other in others)}
     return {
-        run: {name: value for name, value in parameters.items() if name not in common}
+        run: {name: _hide_secret(name, value) for name, value in parameters.items() if name not in common}
         for run, parameters in parameters_by_run.items()
     }
 

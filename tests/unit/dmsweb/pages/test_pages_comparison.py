@@ -17,13 +17,15 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, MetricsSummary, ResultsVersion
 from deployments.pages.comparison import summaries
 from deployments.pages.comparison.rules.goals import choose_default_metric, guess_goal
-from deployments.pages.comparison.rules.parameters import list_parameters
+from deployments.pages.comparison.rules.parameters import keep_differences, list_parameters
 from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.cli.deployment.overview import build_deployment_cells
+from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import ask
 from tests.support.results import store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
+from workers.remote import results as remote_results
 from workers.storage.results.retention import expire_fetched_versions
 
 __all__ = ["executors_and_no_probe"]
@@ -82,6 +84,8 @@ def test_goal_follows_from_the_name(goal, names):
         ({"loss": 4, "eval_loss": 4, "learning_rate": 4}, "eval_loss"),
         ({"accuracy": 4, "val_loss": 4, "val_accuracy": 4, "test_accuracy": 4}, "val_accuracy"),
         ({"val/box_loss": 2, "metrics/mAP50(B)": 2, "metrics/mAP50-95(B)": 2}, "metrics/mAP50-95(B)"),
+        ({"val_dice_loss": 2, "val_loss": 2}, "val_loss"),
+        ({"val_iou_loss": 2, "val_recall": 2}, "val_recall"),
         ({"loss": 5, "val_acc": 1}, "loss"),
         ({"lr": 2}, ""),
     ],
@@ -98,7 +102,7 @@ def test_parameters_are_read_from_usual_command_lines_without_secrets(in_shell):
     environment = ("SEED=1", "WANDB_API_KEY=abc", "DB=postgres://me:abc@db/runs", "DMS_ARRAY_INDEX=3")
     command = ("sh", "-c", line) if in_shell else tuple(line.split())
     workload = Workload(cmd=command, environment=environment, secret_environment=("S=${secret:s}",))
-    assert list_parameters(workload) == {
+    assert keep_differences({"run": list_parameters(workload), "other": {}})["run"] == {
         "SEED": "1",
         "WANDB_API_KEY": "***",
         "DB": "postgres://me:***@db/runs",
@@ -267,3 +271,36 @@ def test_lists_tell_jobs_of_the_same_name_apart(people):
     notes = [build_deployment_cells(item)["note"] for item in bob.get("/api/v1/deployments/").json()["items"]]
     assert notes == ["", "LR=0.01", "LR=0.1"]
     assert b">LR=0.01<" in bob.get("/deployments/").content
+
+
+def test_summary_of_an_earlier_attempt_is_not_final_while_results_are_awaited(people, monkeypatch):
+    job = run_job(people, format_losses(2))
+    assert compare(people, job)["best"] == job
+    Allocation.objects.update(attempt=2)
+    monkeypatch.setattr(remote_results, "has_pending_results", lambda *_: True)
+    comparison = compare(people, job)
+    assert (comparison["best"], comparison["notes"]) == (None, [f"train: {summaries.AWAITED}"])
+
+
+def test_copy_of_a_failed_job_names_no_best_run_while_its_results_are_awaited(people, monkeypatch):
+    job = run_job(people, format_losses(2))
+    Allocation.objects.update(status="failed")
+    ResultsVersion.objects.update(is_final=False)
+    monkeypatch.setattr(remote_results, "has_pending_results", lambda *_: True)
+    comparison = compare(people, job)
+    assert comparison["runs"][0]["metrics"]["val_loss"]["last"] == 2
+    assert (comparison["best"], comparison["is_reading"]) == (None, True)
+    assert not MetricsSummary.objects.exists()
+
+
+def test_duration_leaves_out_the_night_in_which_the_machine_was_suspended(people):
+    job, now = run_job(people, ""), timezone.now()
+    record_downtime(people.node, now - timedelta(hours=8), now, was_restarted=False)
+    AllocationAttempt.objects.update(started_at=now - timedelta(hours=9), ended_at=now)
+    assert compare(people, job)["runs"][0]["duration_s"] == pytest.approx(3600, abs=60)
+
+
+def test_parameter_with_a_hidden_value_still_counts_as_a_difference(people):
+    for key in ("cats", "dogs"):
+        run_job(people, "", "--label_key", key, "--api_key", "same")
+    assert [run["parameters"] for run in compare(people, "train")["runs"]] == [{"label_key": "***"}] * 2
