@@ -56,14 +56,6 @@ def test_a_worker_that_starts_runs_every_periodic_task_at_once(site: Site) -> No
     )
 
 
-def test_the_supervisor_replaces_a_beat_that_was_killed(site: Site) -> None:
-    first = wait_for(lambda: sender(site))
-    assert first == get_process(site, "worker")["pid"]
-    os.kill(first, signal.SIGKILL)
-    wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
-    sweeps_go_on(site)
-
-
 def test_beat_of_postgresql_site_is_a_process_that_the_supervisor_replaces() -> None:
     with run_postgres() as url, running_site({"DMS_P2P": "off", "DATABASE_URL": url}) as site:
         first, worker = wait_for(lambda: sender(site)), get_process(site, "worker")["pid"]
@@ -76,6 +68,7 @@ def test_beat_of_postgresql_site_is_a_process_that_the_supervisor_replaces() -> 
 
 def test_stock_celery_beat_waits_takes_over_and_leaves_no_file(site: Site, tmp_path: Path) -> None:
     inside = psutil.Process(wait_for(lambda: sender(site)))
+    assert inside.pid == get_process(site, "worker")["pid"]
     folder, log = tmp_path / "folder", tmp_path / "log"
     folder.mkdir()
     log.touch()

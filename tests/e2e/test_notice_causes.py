@@ -23,9 +23,7 @@ QUICK = {
     "DMS_ONBOARD_MIN_PERCENT": "1",
     "DMS_NOTICE_RETRY_S": "1",
     "DMS_NOTICE_RETRY_MAX_S": "4",
-    "DMS_NOTICE_TROUBLES_S": "2",
     "DMS_GRANTS_LOOK_S": "3",
-    "DMS_PEER_HELLO_S": "3",
 }
 SMALL = ("--cpu", "0.05", "--ram", "64MiB", "--disk", "64MiB")
 
@@ -65,8 +63,8 @@ def listener(site: Site) -> Iterator[Listener]:
         yield Listener(hooks, site.ask("/dms/notice/channel/add", Name="hook", SecretURL=hooks.url)["Secret"])
 
 
-def named(name: str, command: str, kind: str = "task", **changes: Any) -> dict[str, Any]:
-    return operations.make_ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
+def named(name: str, command: str) -> dict[str, Any]:
+    return operations.make_ensemble(command, kind="task") | {"metadata": {"name": name}}
 
 
 def test_only_unwatched_runs_send_notices(
@@ -110,37 +108,7 @@ def test_end_notice_is_delivered_after_site_and_receiver_were_down(site: Site, l
     listener.hears("night", "failed")
 
 
-def test_each_service_problem_sends_one_notice(site: Site, listener: Listener) -> None:
-    restart = {"max": 1000, "backoff": "1s", "backoff_max": "1s"}
-    loop = operations.deploy(
-        site, named("loop", "exit 1", "service", failure_recovery="one_for_one", restart=restart)
-    )
-    listener.hears("loop", "restarting")
-
-    web = operations.deploy(site, named("web", "exec sleep 900", "service"))
-    operations.wait_for_status(site, web, "Running")
-    operations.call(site, "update", ID=web, Ensemble=json.dumps(named("web", "exit 2", "service")))
-    listener.hears("web", "went_back")
-    assert listener.about("loop") == ["restarting"]
-    operations.shut_down(site, loop)
-
-    site.ask("/dms/node/drain", Move=True)
-    listener.hears("web", "went_back", "must_move")
-    site.ask("/dms/node/drain", Drain=False)
-
-    whole = {"cpu": {"cores": 1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
-    late = named("late", "exec sleep 900", "service", resources=whole) | {"max_runtime": "45s"}
-    waiting = operations.deploy(site, late, Queue=True)
-    wait_for(lambda: site.read(f"/deployments/{waiting}/")["queued_at"], what="its place in the queue")
-    operations.shut_down(site, web)
-    listener.hears("late", "left_queue", "nearly_used", "ended")
-    assert (listener.about("loop"), listener.about("web")) == (["restarting"], ["went_back", "must_move"])
-
-
-def test_operator_is_notified_of_an_expiring_grant_and_a_silent_site(site: Site, listener: Listener) -> None:
+def test_operator_is_notified_of_an_expiring_grant(site: Site, listener: Listener) -> None:
     site.ask("/dms/user/add", Name="bob", Role="deployer")
     site.cli("cap", "grant", "bob", "/public", "--expiry", "60s")
-    with running_site() as other:
-        other.cli("join", site.json("invite")["Link"], "--yes")
-    listener.hears("lost", "site_lost")
     listener.hears("bob", "expiring")

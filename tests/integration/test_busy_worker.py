@@ -19,12 +19,12 @@ import pytest
 from docker import DockerClient
 from docker.errors import APIError
 
-from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_registry import run_relay
 from tests.support.hanging_registry import HangingRegistry, run_hanging_registry
 from tests.support.live import operations
 from tests.support.migrated_databases import copy_into_home
 from tests.support.plain_django_site import DjangoCommands, stop_afterwards
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.images.access import OWNER
 from workers.images.building.steps import compute_owner_label
@@ -37,6 +37,7 @@ BACKSTOP = "the worker ends now"
 UNTIL_TOLD = "until test -e /tmp/go; do sleep 0.2; done"
 HOSTS = "SELECT 1 FROM node_networkhost WHERE holder != ''"
 RESULT_BYTES = 64 << 20
+STARTS_AT_ONCE = 16
 Worker = subprocess.Popen[bytes]
 
 
@@ -44,6 +45,7 @@ Worker = subprocess.Popen[bytes]
 def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[DjangoCommands]:
     """An onboarded site without a worker."""
     settings = {"DMS_ONBOARD_MIN_PERCENT": "1", "DMS_PERIODIC_NOTED_S": "1"}
+    settings["DMS_STARTS_AT_ONCE"] = str(STARTS_AT_ONCE)
     with stop_afterwards(DjangoCommands(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
         copy_into_home(made.home)
         made.manage("migrate")
@@ -215,7 +217,7 @@ def test_worker_exits_despite_a_hanging_copy_and_the_standby_takes_over(stock: D
     completed_with_results(stock, storing)
 
 
-@pytest.mark.parametrize("how", ["SIGINT", "SIGQUIT", "control"])
+@pytest.mark.parametrize("how", rotate(["SIGINT", "SIGQUIT", "control"], 1, others=pytest.mark.soak))
 def test_other_worker_stop_signals_also_interrupt_a_pull(
     stock: DjangoCommands, registry: HangingRegistry, how: str
 ) -> None:
@@ -246,7 +248,8 @@ def crowd(image: str, count: int) -> dict[str, Any]:
 def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
     stock: DjangoCommands, registry: HangingRegistry, tmp_path: Path
 ) -> None:
-    site, other, pulls, at_once = stock.site, "kim", 50, NUMBERS.starts_at_once // 2
+    site, other, at_once = stock.site, "kim", STARTS_AT_ONCE // 2
+    pulls = STARTS_AT_ONCE + 2
     start(stock, "-c 4")
     service = operations.deploy(site, operations.make_ensemble("sleep 600"))
     operations.wait_for_status(site, service, "Running")

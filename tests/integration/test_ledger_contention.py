@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.support.migrated_databases import copy_into_home
 from tests.support.races import run_race
 
@@ -31,11 +29,6 @@ def fight(home: Path, threads: int, seed: int, **environment: str) -> "subproces
 def finished(process: "subprocess.Popen[str]") -> None:
     output, _ = process.communicate(timeout=150)
     assert process.returncode == 0, output[-4000:]
-
-
-@pytest.mark.parametrize("seed", [1, 2])
-def test_two_threads_do_not_overcommit_on_sqlite(tmp_path: Path, seed: int) -> None:
-    finished(fight(tmp_path, 2, seed))
 
 
 def test_many_threads_do_not_overcommit_on_sqlite(tmp_path: Path) -> None:

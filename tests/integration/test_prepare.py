@@ -57,21 +57,17 @@ def test_concurrent_prepares_create_one_site_that_a_later_start_finds(tmp_path):
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600, name
 
 
-def test_missing_site_key_fails_with_a_clear_message(tmp_path):
-    end(begin(tmp_path))
+def test_missing_home_files_are_recreated_but_a_missing_site_key_is_an_error(tmp_path):
+    first = end(begin(tmp_path))
+    for gone in ("db/nonces.sqlite3", "db/migrated.json"):
+        for path in tmp_path.glob(f"{gone}*"):
+            path.unlink()
+        assert end(begin(tmp_path))["did"] == first["did"], gone
     (tmp_path / "key" / "dms.json").unlink()
     process = begin(tmp_path)
     _, err = process.communicate(timeout=120)
     assert process.returncode == 1
     assert "but its key is not at" in err
-
-
-@pytest.mark.parametrize("gone", ["db/nonces.sqlite3", "db/migrated.json"])
-def test_missing_home_files_are_recreated(tmp_path, gone):
-    first = end(begin(tmp_path))
-    for path in tmp_path.glob(f"{gone}*"):
-        path.unlink()
-    assert end(begin(tmp_path))["did"] == first["did"]
 
 
 ROWS = """

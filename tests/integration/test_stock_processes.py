@@ -18,6 +18,7 @@ from dmsweb.launch.processes import members
 from dmsweb.launch.report import StartupError
 from tests.support.migrated_databases import copy_into_home
 from tests.support.plain_django_site import DjangoCommands, interrupt, stop_afterwards
+from tests.support.rotation import rotate
 from tests.support.services import find_free_port, wait_for
 from workers.runtime.queues import SITE_QUEUES
 
@@ -174,7 +175,14 @@ def test_down_stops_uvicorn_with_all_its_workers(stock):
 
 @pytest.mark.parametrize(
     ("line", "ready"),
-    [("celery -A dmsweb worker", " ready."), ("uvicorn dmsweb.asgi:application --port 0", "Uvicorn running")],
+    rotate(
+        [
+            ("celery -A dmsweb worker", " ready."),
+            ("uvicorn dmsweb.asgi:application --port 0", "Uvicorn running"),
+        ],
+        1,
+        others=pytest.mark.soak,
+    ),
 )
 def test_status_knows_the_identity_of_a_restored_site(stock, tmp_path, line, ready):
     stock.manage("migrate")
