@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, expect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
-from tests.e2e.browser import Visitor
+from tests.e2e.browser import Visitor, open_window
 from tests.integration.proxies import caddy
 from tests.support.curl import each_offer, post_with_curl
 from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
@@ -80,9 +80,17 @@ def deployment(site: Site) -> Iterator[str]:
         shut_down(site, made)
 
 
-@pytest.fixture
-def service(site: Site, window: Visitor, deployment: str) -> Service:
-    """The service, opened with its button."""
+@pytest.fixture(scope="module")
+def service(site: Site, browser: Browser, cookies: str, deployment: str) -> Service:
+    """One visit for the tests that do not end it."""
+    with open_window(browser, site, state=cookies) as window:
+        visited = open_service(window, deployment)
+        assert window.complaints == []
+    return visited
+
+
+def open_service(window: Visitor, deployment: str) -> Service:
+    """Begin a visit with the service's button."""
     page = window.open(f"/deployments/{deployment}/")
     with window.context.expect_page() as opened:
         page.get_by_role("link", name=f"Open port {PORT} of one").click()
@@ -170,7 +178,7 @@ def test_browser_sends_no_cookie_of_the_dashboard_to_a_public_port(site: Site, w
                 expect(window.page.locator("body")).to_contain_text("user-agent")
                 expect(window.page.locator("body")).not_to_contain_text("cookie")
         finally:
-            site.cli("delete", "echo", "--stop")
+            site.cli("delete", "echo", "--stop", "--yes")
 
 
 def _answers(port: int) -> bool:
@@ -240,7 +248,8 @@ def test_a_service_gets_a_domain_and_a_certificate_of_its_own(
         wait_for(lambda: http.get("/").status_code == 401, what="the end of its publication")
 
 
-def test_service_requires_login_and_logout_ends_access(site: Site, service: Service, window: Visitor) -> None:
+def test_service_requires_login_and_logout_ends_access(site: Site, window: Visitor, deployment: str) -> None:
+    service = open_service(window, deployment)
     with service.client(Cookie="") as http:
         assert http.get("/").status_code == 401
         asked = http.get("/a?b=1", headers={"Accept": "text/html"})

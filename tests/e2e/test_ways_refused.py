@@ -13,6 +13,7 @@ import pytest
 from tests.support.envelopes import Signer, make_rest_client
 from tests.support.owner import save_node_settings
 from tests.support.require import ROOT
+from tests.support.rotation import rotate
 from tests.support.site import Site, running_site
 
 NEW = "/dms/node/deployment/new"
@@ -146,7 +147,7 @@ ACTS_ON_NOTHING = {"/dms/node/onboarding/offboard"}
 SLICES = 4
 
 
-@pytest.mark.parametrize("first", range(SLICES))
+@pytest.mark.parametrize("first", rotate(range(SLICES), 1, others=pytest.mark.soak))
 def test_garbage_input_to_every_behavior_causes_no_server_error(http: httpx.Client, first: int) -> None:
     # With a row to look at, lookups by the ids that are given really happen.
     hello = (ROOT / "examples" / "hello.yaml").read_text()

@@ -38,18 +38,27 @@ class Public:
         )
 
 
-@pytest.fixture(scope="module", params=PROXIES)
-def public(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Public]:
+@pytest.fixture(scope="module")
+def secure_port() -> int:
+    return find_free_port()
+
+
+@pytest.fixture(scope="module")
+def site(secure_port: int) -> Iterator[Site]:
     require("assets")
+    with running_site({"DMS_PUBLIC_URL": f"https://localhost:{secure_port}"}) as running:
+        yield running
+
+
+@pytest.fixture(scope="module", params=PROXIES)
+def public(
+    request: pytest.FixtureRequest, site: Site, secure_port: int, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Public]:
+    """The site behind each proxy in turn."""
     folder: Path = tmp_path_factory.mktemp("tls")
-    certificate = TlsProxy(folder).certificate
-    secure = find_free_port()
-    url = f"https://localhost:{secure}"
-    with (
-        running_site({"DMS_PUBLIC_URL": url}) as site,
-        PROXIES[request.param](folder, secure, find_free_port(), site.document["port"]),
-    ):
-        yield Public(site, url, ssl.create_default_context(cafile=str(certificate)))
+    trust = ssl.create_default_context(cafile=str(TlsProxy(folder).certificate))
+    with PROXIES[request.param](folder, secure_port, find_free_port(), site.document["port"]):
+        yield Public(site, f"https://localhost:{secure_port}", trust)
 
 
 def log_in(public: Public, browser: httpx.Client) -> None:
@@ -77,8 +86,8 @@ def test_cookies_are_secure_and_redirects_stay_https(public: Public) -> None:
         assert all(hop.url.scheme == "https" for hop in answer.history)
 
 
-def test_a_visitor_without_tls_is_sent_to_https(public: Public) -> None:
-    port = public.site.document["port"]
+def test_a_visitor_without_tls_is_sent_to_https(site: Site) -> None:
+    port = site.document["port"]
     answer = httpx.get(f"http://127.0.0.1:{port}/login/", trust_env=False, timeout=60)
     assert answer.status_code == 301
     assert answer.headers["Location"].startswith("https://")
